@@ -26,11 +26,17 @@ pub struct Access {
     /// Directory with your node.pem, node.key and ca.pem, from `standin cert issue`
     #[arg(long, env = "STANDIN_IDENTITY", hide_env_values = true, value_name = "DIR")]
     identity: Option<PathBuf>,
-    /// File with the cluster's token. Without an identity, defaults to STANDIN_TOKEN or STANDIN_TOKEN_FILE
+    /// File with the cluster's token. Without an identity, defaults to STANDIN_TOKEN or STANDIN_TOKEN_FILE.
+    ///
+    /// The token grants the role operator. The order of precedence is this option, the identity, STANDIN_TOKEN and
+    /// STANDIN_TOKEN_FILE.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Client addresses of the peers to try. The default port is 7401. The default host is localhost or, with a token,
-    /// the hosts in STANDIN_CONTACTS
+    /// the hosts in STANDIN_CONTACTS.
+    ///
+    /// Separate the addresses with commas; one of them must answer. A contact's client port is taken to be its peer
+    /// port plus 1.
     #[arg(
         long = "peer",
         env = "STANDIN_PEER_ADDRESSES",
@@ -40,7 +46,9 @@ pub struct Access {
     )]
     peers: Vec<String>,
     /// A job on this machine: a name from `standin jobs`, or its directory. Without credentials and peers, the default
-    /// is the running job
+    /// is the running job.
+    ///
+    /// This option overrides --peer. The command uses the job's own credentials unless you pass others.
     #[arg(long, value_name = "JOB")]
     job: Option<PathBuf>,
     /// Print JSON

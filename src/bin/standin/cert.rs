@@ -16,6 +16,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 #[derive(Subcommand)]
 pub enum Cert {
     /// Create a cluster's CA: ca.pem, which every machine needs, and ca.key, which must stay secret.
+    ///
+    /// An existing key is never overwritten.
     Ca {
         /// The cluster's name, 1 to 64 characters of A-Z a-z 0-9 . _ -
         #[arg(long)]
@@ -25,13 +27,17 @@ pub enum Cert {
         out: PathBuf,
     },
     /// Issue a certificate and a key for a peer, an operator, a client or a viewer.
+    ///
+    /// An existing key is never overwritten.
     Issue {
         /// The peer's node id, such as worker-7, or a client's name. A replacement machine reuses the old node id.
+        ///
+        /// It has 1 to 64 characters of A-Z a-z 0-9 . _ -
         node_id: String,
         /// The role: peer, operator, client or viewer. Only a peer can join the cluster.
         #[arg(long, default_value_t = Role::Peer)]
         role: Role,
-        /// Lifetime in days from now. The default is ten years.
+        /// Lifetime in days from now, from 1 to 36500. The default is ten years.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: Option<u32>,
         #[command(flatten)]

@@ -1,6 +1,8 @@
-//! docs/reference/settings.md lists every command, flag, environment variable and exit status.
+//! docs/reference/settings.md lists every command, environment variable and exit status, and `--help` describes every
+//! command and argument.
 
-use clap::{Command, CommandFactory};
+use clap::builder::StyledStr;
+use clap::{Arg, Command, CommandFactory};
 
 use crate::{Cli, EXIT_STATUS};
 
@@ -16,7 +18,12 @@ fn mentions(text: &str, words: &str) -> bool {
     text.match_indices(words).any(|(at, _)| !text[at + words.len()..].starts_with(is_in_name))
 }
 
-/// The subcommands, flags and environment variables below `parent` that `page` does not mention.
+fn is_blank(help: Option<&StyledStr>) -> bool {
+    help.is_none_or(|text| text.to_string().trim().is_empty())
+}
+
+/// The subcommands and environment variables below `parent` that `page` does not mention, and the subcommands and
+/// arguments that have no help text.
 fn undocumented(parent: &Command, prefix: &str, page: &str) -> Vec<String> {
     let mut missing = vec![];
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
@@ -24,10 +31,15 @@ fn undocumented(parent: &Command, prefix: &str, page: &str) -> Vec<String> {
         if !mentions(page, &format!("`{name}")) && !mentions(page, &format!("`standin {name}")) {
             missing.push(name.clone());
         }
+        if is_blank(command.get_about()) {
+            missing.push(format!("help for {name}"));
+        }
         for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
-            let flag = argument.get_long().map(|long| format!("--{long}"));
+            if is_blank(argument.get_help()) {
+                missing.push(format!("help for {name} {}", argument.get_id()));
+            }
             let variable = argument.get_env().map(|variable| variable.to_string_lossy().into_owned());
-            let unknown = flag.into_iter().chain(variable).filter(|word| !mentions(page, word));
+            let unknown = variable.into_iter().filter(|word| !mentions(page, word));
             missing.extend(unknown.map(|word| format!("{name} {word}")));
         }
         missing.extend(undocumented(command, &format!("{name} "), page));
@@ -36,20 +48,23 @@ fn undocumented(parent: &Command, prefix: &str, page: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_command_and_flag_is_in_the_reference() {
+fn every_command_and_argument_is_documented() {
     assert_eq!(
         undocumented(&Cli::command(), "", &reference()),
         [""; 0],
-        "missing from docs/reference/settings.md"
+        "missing from docs/reference/settings.md or from the doc comments"
     );
 }
 
 #[test]
-fn an_undocumented_command_or_flag_is_found() {
-    let page = reference().replace("--every", "--every-other").replace("`cert show", "`cert print");
-    let missing = undocumented(&Cli::command(), "", &page);
-    assert!(missing.contains(&"top --every".to_owned()), "{missing:?}");
-    assert!(missing.contains(&"cert show".to_owned()), "{missing:?}");
+fn an_undocumented_command_or_argument_is_found() {
+    let page = reference().replace("`cert show", "`cert print").replace("_SAVEPOINTS", "_SAVEPOINTS_2");
+    let bare = Command::new("bare").arg(Arg::new("flag").long("flag"));
+    let missing = undocumented(&Cli::command().subcommand(bare), "", &page);
+    let variable = "savepoint list STANDIN_SAVEPOINTS";
+    for expected in ["cert show", variable, "bare", "help for bare", "help for bare flag"] {
+        assert!(missing.contains(&expected.to_owned()), "{expected}: {missing:?}");
+    }
 }
 
 #[test]

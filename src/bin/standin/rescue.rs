@@ -12,6 +12,8 @@ use crate::screen::{self, Screen, count, plain};
 #[derive(Subcommand)]
 pub enum RescueCommand {
     /// Export a stopped peer's log and checkpoint copies. The data directory is not changed.
+    ///
+    /// The export is written to FOLDER/exports.
     Export {
         /// The peer's data directory.
         data_dir: PathBuf,
@@ -22,7 +24,7 @@ pub enum RescueCommand {
     Finish {
         /// The directory with the exports of all survivors.
         folder: PathBuf,
-        /// Write the savepoint even if actors are missing or rolled back.
+        /// Write the savepoint even if actors are missing or rolled back, or a log is unreadable.
         #[arg(long)]
         accept_loss: bool,
         /// Also use the exports of disks that the cluster had replaced or removed.

@@ -33,11 +33,16 @@ pub enum SavepointCommand {
     /// Keep a savepoint until you delete it. Otherwise only the newest three are kept.
     Keep {
         /// A name from `standin savepoint list`, or `latest`.
+        ///
+        /// `latest` is the newest savepoint that is not superseded, even if it is corrupt. A savepoint is superseded if
+        /// a different one has been restored since it was taken.
         name: String,
         #[command(flatten)]
         store: LocationArguments,
     },
     /// Delete a savepoint that no recovery needs.
+    ///
+    /// A savepoint is kept if it is being read, was restored last, or may be the one from which a recovery starts.
     Delete {
         /// A name from `standin savepoint list`.
         name: String,
@@ -47,6 +52,9 @@ pub enum SavepointCommand {
     /// Download a savepoint and check all of its data.
     Verify {
         /// A name from `standin savepoint list`, or `latest`.
+        ///
+        /// `latest` is the newest savepoint that is not superseded, even if it is corrupt. A savepoint is superseded if
+        /// a different one has been restored since it was taken.
         #[arg(default_value = LATEST)]
         name: String,
         #[command(flatten)]
@@ -55,6 +63,9 @@ pub enum SavepointCommand {
     /// Replace the current cluster with one that starts from a savepoint. All changes since then are lost.
     Restore {
         /// A name from `standin savepoint list`, or `latest`.
+        ///
+        /// `latest` is the newest savepoint that is not superseded, even if it is corrupt. A savepoint is superseded if
+        /// a different one has been restored since it was taken.
         name: String,
         /// Leave the cluster unchanged, and copy the savepoint to this unused location for a second cluster.
         #[arg(long, value_name = "LOCATION")]
@@ -69,7 +80,9 @@ pub enum SavepointCommand {
 
 #[derive(Args)]
 pub struct LocationArguments {
-    /// The cluster's setting `savepoints`: a directory, or a URL such as s3://BUCKET/PATH
+    /// The cluster's setting `savepoints`: a directory, or a URL such as s3://BUCKET/PATH.
+    ///
+    /// The command does not contact the cluster. It reads a store's credentials from the same variables as the peers.
     #[arg(long, env = "STANDIN_SAVEPOINTS", hide_env_values = true, value_name = "LOCATION")]
     savepoints: String,
     /// Print JSON

@@ -21,7 +21,7 @@ use directory::{JobDirectory, JobLayout, LocalState};
 pub struct JobsArguments {
     #[command(subcommand)]
     action: Option<JobsAction>,
-    /// Search this directory instead of the default ones.
+    /// Search this directory and two levels below it, instead of the default ones.
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Print JSON.
@@ -32,6 +32,8 @@ pub struct JobsArguments {
 #[derive(Subcommand)]
 enum JobsAction {
     /// Delete the data and the stored results of jobs. A running job is never deleted.
+    ///
+    /// The exit status is 1 if one of the named jobs is kept.
     Delete(JobDeletion),
 }
 

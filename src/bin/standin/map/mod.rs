@@ -83,12 +83,18 @@ That also holds after you edit the list. A task whose input file has changed run
 #[command(after_help = AFTER_HELP)]
 pub struct MapArguments {
     /// Run one task for each line of this file; by default standard input, which is also named -
+    ///
+    /// With --each, standard input is not read by default.
     #[arg(long, value_name = "FILE")]
     inputs: Option<PathBuf>,
-    /// Run one task for each row of this CSV or TSV file, whose header names the replacements
+    /// Run one task for each row of this CSV or TSV file, whose header names the replacements.
+    ///
+    /// Commas, semicolons or tabs separate the columns.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["inputs", "null"])]
     sheet: Option<PathBuf>,
-    /// Separate the inputs by null bytes instead of line ends, as find -print0 does
+    /// Separate the inputs by null bytes instead of line ends, as find -print0 does.
+    ///
+    /// The inputs are then taken unchanged.
     #[arg(long, short = '0')]
     null: bool,
     /// Run one task for each value, as in rate=0.1,0.01 or seed=1..20. Several options give all combinations
@@ -97,10 +103,14 @@ pub struct MapArguments {
     /// Run this bash script instead of COMMAND. It gets the values as variables, and has no replacements
     #[arg(long, value_name = "SCRIPT", conflicts_with = "command")]
     shell: Option<OsString>,
-    /// Collect the files that tasks write into {out} in this directory
+    /// Collect the files that tasks write into {out} in this directory.
+    ///
+    /// A file such as {out}.npy arrives as out.npy, with a warning. A job that delivers no file also causes a warning.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Run each task in this directory, which may have replacements
+    /// Run each task in this directory, which may have replacements.
+    ///
+    /// The directory must exist, and the task's relative paths start there. The default is the job's directory.
     #[arg(long, value_name = "DIR")]
     workdir: Option<OsString>,
     /// Count these exit statuses as success too, such as 1 for grep
@@ -118,19 +128,28 @@ pub struct MapArguments {
     /// Time limit for each attempt, such as 90s, 2h or 01:30:00
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     timeout: Option<Duration>,
-    /// Time from SIGTERM to SIGKILL when a task must stop
+    /// Time from SIGTERM to SIGKILL when a task must stop.
+    ///
+    /// On a machine that leaves a cluster, it is at most 45% of the setting `leave-within`: about 7 of its default 15
+    /// seconds.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = quantities::duration)]
     grace: Duration,
     /// Number of GPUs for each task
     #[arg(long, value_name = "N", default_value_t = 0)]
     gpus: u16,
-    /// Number of cores for each task, which finds it in TASK_CORES. A smaller machine gives all that it has
+    /// Number of cores for each task, which finds it in TASK_CORES. A smaller machine gives all that it has.
+    ///
+    /// By default, a task counts as one core.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     cores: Option<u16>,
-    /// Memory for each task, such as 4G. Only as many tasks run together as fit the machine
+    /// Memory for each task, such as 4G. Only as many tasks run together as fit the machine.
+    ///
+    /// The amount is not enforced.
     #[arg(long, value_name = "SIZE", value_parser = quantities::memory)]
     memory: Option<u64>,
-    /// Keep the run's log in this directory; by default ~/.local/state/standin-logs, which keeps ten
+    /// Keep the run's log in this directory; by default ~/.local/state/standin-logs, which keeps ten.
+    ///
+    /// Each run gets a new subdirectory.
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
     /// Show the whole log of each process, instead of each event once
@@ -142,12 +161,16 @@ pub struct MapArguments {
     /// Continue an earlier run, and repeat the finished tasks that have this value. Can be repeated
     #[arg(long, value_name = "[NAME=]VALUE", conflicts_with_all = ["stop", "discard"])]
     redo: Vec<OsString>,
-    /// Print the commands that would run, instead of running them
+    /// Print the commands that would run, instead of running them.
+    ///
+    /// With --hosts or job settings, this prints all commands, including those of finished tasks.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     launch: LaunchArguments,
-    /// The command and its arguments
+    /// The command and its arguments.
+    ///
+    /// If a task of another `standin map` starts this map, that task's values are part of the job's identity.
     #[arg(required_unless_present_any = ["shell", "stop"], trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }

@@ -46,10 +46,14 @@ pub struct LaunchArguments {
     /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Fail unless there is an earlier run to continue
+    /// Fail unless there is an earlier run to continue.
+    ///
+    /// That run may have had any other list of inputs.
     #[arg(long, conflicts_with_all = ["stop", "discard"])]
     pub resume: bool,
-    /// First delete the results of an earlier run
+    /// First delete the results of an earlier run.
+    ///
+    /// On hosts, this kills the job's processes.
     #[arg(long)]
     pub discard: bool,
     /// Stop the job on the hosts, and keep its results
@@ -61,7 +65,9 @@ pub struct LaunchArguments {
     /// First of two UDP ports on the hosts; by default 7400
     #[arg(long, requires = "hosts", value_parser = value_parser!(u16).range(1..65535))]
     port: Option<u16>,
-    /// Keep the job's token in this file, so that a later run can continue from its savepoints
+    /// Keep the job's token in this file, so that a later run can continue from its savepoints.
+    ///
+    /// The file is created if necessary. Without this option, a new job gets a new token.
     #[arg(long, requires = "hosts", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Configuration file for ssh, instead of ~/.ssh/config

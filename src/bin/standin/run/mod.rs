@@ -95,7 +95,7 @@ Unless everything has succeeded, the job's data is kept for --resume.";
 #[command(after_help = EXIT_STATUS)]
 #[command(group(ArgGroup::new("where").required(true).multiple(true).args(["processes", "hosts", "attach"])))]
 pub struct RunArguments {
-    /// Run this many processes on this machine
+    /// Run this many processes on this machine, from 1 to 64
     #[arg(short = 'n', long, value_name = "N", value_parser = value_parser!(u16).range(1..=i64::from(MAX_PROCESSES)))]
     processes: Option<u16>,
     /// Run one process on each host in this file, through ssh
@@ -107,10 +107,14 @@ pub struct RunArguments {
     /// First UDP port; each process uses two. By default any free ports, or 7400 on hosts
     #[arg(long, value_parser = value_parser!(u16).range(1..65535))]
     port: Option<u16>,
-    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts
+    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts.
+    ///
+    /// It can also be the directory of a local run to resume.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Keep the job's token in this file, so that a later run can continue from its savepoints
+    /// Keep the job's token in this file, so that a later run can continue from its savepoints.
+    ///
+    /// The file is created if necessary. Without this option, a new job gets a new token.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Continue the job of an earlier run with its stored results, and with this program and these settings
@@ -119,7 +123,9 @@ pub struct RunArguments {
     /// Resume, and compute this stage again, or only these tasks of it, as in fit=3,7..9. Can be repeated
     #[arg(long, value_name = "STAGE[=TASKS]", conflicts_with_all = ["stop", "discard", "roll", "attach"])]
     redo: Vec<String>,
-    /// First delete the job of an earlier run, with all its results
+    /// First delete the job of an earlier run, with all its results.
+    ///
+    /// On hosts, this kills the job's processes.
     #[arg(long)]
     discard: bool,
     /// Show the whole log of each process, instead of each event once

@@ -51,7 +51,7 @@ Exit status:
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_STATUS)]
 pub struct ChaosArguments {
-    /// Run this many processes; a fault affects fewer than half of them
+    /// Run this many processes, from 3 to 64; a fault affects fewer than half of them
     #[arg(short = 'n', long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = value_parser!(u16).range(3..=i64::from(MAX_PROCESSES)))]
     processes: u16,
