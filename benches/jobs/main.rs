@@ -1,5 +1,4 @@
-//! Whole jobs and recovery on standin, Ray and Dask: `make bench-jobs`. `docs/reference/benchmarks.md` describes the
-//! method.
+//! Whole jobs and recovery on standin, Ray and Dask: `make bench-jobs`. `benches/README.md` describes the method.
 
 mod contender;
 mod driver;

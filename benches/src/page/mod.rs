@@ -17,7 +17,7 @@ All processes share one machine and one disk, and communicate over loopback. The
 new processes, and the figures are medians. The *floor* is the same work on bare tokio, quinn and files, without any
 actor library. A *ratio* is standin's speed relative to the alternative or the floor. It is the median of the rounds'
 ratios, and can differ from the ratio of the medians.
-[Benchmarks](../docs/reference/benchmarks.md) describes each workload, and how to print every contender with its spread.
+[Benchmarks](README.md) describes each workload, and how to print every contender with its spread.
 ";
 
 /// Renders the page from the samples that the parts have saved in the directory.
