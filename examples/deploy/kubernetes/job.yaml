@@ -1,4 +1,4 @@
-# A job that ends, on five identical pods. Requires Kubernetes 1.31 or later; see docs/operate/deployment.md.
+# A job that ends, on five identical pods. Requires Kubernetes 1.31 or later; see ../README.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# A long-running service on three pods with persistent volumes; see docs/operate/deployment.md.
+# A long-running service on three pods with persistent volumes; see ../README.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs a job with one peer on each of five nodes. At the time limit, on preemption and after a node failure, the job is
-# requeued and resumes from its data directories. See docs/operate/deployment.md.
+# requeued and resumes from its data directories. See ../README.md.
 #
 #   sbatch job.sbatch /shared/your-program [ARGUMENT...]
 #
