@@ -19,7 +19,7 @@ const MAX_BASE: u64 = 1 << 60;
 /// The record of one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Generation {
-    /// Its first log index.
+    /// Its first log index, a multiple of 2^40.
     pub(crate) base: u64,
     pub(crate) kind: GenerationKind,
 }
@@ -36,7 +36,7 @@ pub(crate) enum GenerationKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocationOwner {
     pub(crate) cluster: String,
-    /// A digest of the public key of each trusted CA. During a rotation, the old and the new set overlap.
+    /// The first 64 bits of the digest of each trusted CA's public key. In a rotation, the old and the new set overlap.
     pub(crate) authorities: Vec<u64>,
 }
 

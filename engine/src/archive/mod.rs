@@ -10,10 +10,19 @@
 //! savepoints/NAME/damaged     written by a peer that could not restore from it
 //! savepoints/NAME/departure   marks a savepoint that only a departing peer has asked for
 //! savepoints/NAME/kept        a copy of the head, which exempts the savepoint from retention
-//! savepoints/NAME/reading-ID  the same while a process reads the savepoint
+//! savepoints/NAME/reading-ID  the same while a process reads the savepoint; `reading-ID-done` says that it has ended
+//! savepoints/NAME/restored    a copy of the head, which a restore writes
 //! packs/NAME/PART.N           the packs of a part that later savepoints may share
 //! packs/NAME/PART.part        describes that part; written after its packs, or empty if the part was abandoned
 //! ```
+//!
+//! Every file but a pack is a record: see `record`. Generations are counted from 1, and packs from 0. NAME is the log
+//! index, a hyphen, and the first 4 bytes of the cluster id in hexadecimal. The index and the numbers of
+//! generations, parts and packs are decimal. Integers outside MessagePack are big-endian, and digests are BLAKE3
+//! hashes. Readers ignore other files, such as those of `standin rescue export` in `exports/NAME`.
+//!
+//! Format 2 adds `packs`, the copies of the head, and the head's list of shared parts. Only a head with that list has
+//! the format number 2, so that earlier releases refuse it as too new.
 
 mod bucket;
 mod catalog;

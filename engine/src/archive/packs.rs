@@ -1,6 +1,8 @@
 //! Writes a part as packs of a fixed size, and reads ranges of it.
 //!
-//! A part with checkpoints has one record for each, followed by their index. `checkpoint/archive` defines the records.
+//! A part with checkpoints has one record for each, followed by their index. `checkpoint/records` defines the records.
+//! A chunk in a record is an LZ4 block if it is shorter than its manifest says. An index entry is the checkpoint's
+//! digest, and the record's 64-bit offset and 64-bit length. Actors with equal checkpoints may share an entry.
 
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt};

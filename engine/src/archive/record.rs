@@ -1,5 +1,7 @@
 //! The envelope of every small object: a magic string, the format version, a BLAKE3 digest of those and the body, and
 //! the body in MessagePack. Later formats must keep the envelope, so that they are not mistaken for corruption.
+//!
+//! The version has 16 bits. A struct in the body is an array of its fields, so their order is part of the format.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,4 +1,6 @@
 //! Parts that several savepoints may share. They are immutable, and are stored outside the savepoints' folders.
+//!
+//! A savepoint's list has the description of each shared part that it uses, with every base before its deltas.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
