@@ -82,7 +82,7 @@
 //! - [`savepoint`] copies the whole cluster to a directory or an object store, so that it can survive the loss of all
 //!   machines.
 //! - `testing` (behind the feature of that name) runs a whole cluster in one process, so that you can test your
-//!   program.
+//!   program. The command `standin chaos` kills, freezes and replaces the processes of the real one.
 //!
 //! The manual starts at `docs/README.md` in the repository and in this package.
 #![forbid(unsafe_code)]
@@ -136,9 +136,6 @@ mod pages {
     #[cfg(feature = "job")]
     #[doc = include_str!("../docs/write/reuse.md")]
     mod reuse {}
-    #[cfg(feature = "job")]
-    #[doc = include_str!("../docs/reference/task-behavior.md")]
-    mod task_behavior {}
     #[doc = include_str!("../docs/write/reliable-messages.md")]
     mod reliable_messages {}
     #[doc = include_str!("../docs/write/failover.md")]
@@ -146,8 +143,6 @@ mod pages {
     #[cfg(feature = "macros")]
     #[doc = include_str!("../docs/write/macros.md")]
     mod macros {}
-    #[doc = include_str!("../docs/write/local-actors.md")]
-    mod local_actors {}
     #[doc = include_str!("../docs/operate/certificates.md")]
     mod certificates {}
     #[cfg(feature = "testing")]

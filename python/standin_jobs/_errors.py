@@ -37,7 +37,11 @@ class TaskFailed(Exception):
 
     @property
     def exception(self) -> BaseException | None:
-        """What the last attempt has raised. It is `None` after a timeout or a crash."""
+        """What the last attempt has raised. It is `None` after a timeout or a crash.
+
+        If it is unpicklable, or needs more than about 3 KiB with its traceback when compressed, only its type and the
+        start of its message are kept.
+        """
         return self.__cause__
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -214,9 +214,15 @@ class Results(Generic[R]):
 class Job:
     """This process's part in a job, with the settings from the environment and from `standin.toml`.
 
-    Use it in a `with` block. Leaving the block finishes the job, and a `TaskFailed` that escapes it fails the job.
-    After any other exception, only this process leaves. Without settings, the job runs on this machine, and keeps its
-    finished work until the script has succeeded.
+    Use it in a `with` block. Leaving the block finishes the job, and a `TaskFailed` that escapes it fails the job, with
+    the exit status 70. After any other exception, only this process leaves. After Ctrl-C or SIGTERM, its tasks first
+    save their progress, and the status is 130 or 143.
+
+    With settings or under the launcher, a script has one job, unless it changes `data-dir` and any `savepoints`.
+    Without settings, it can have any number. Each runs on this machine, and keeps its finished work in
+    `~/.local/state/standin` until the script exits without an uncaught exception or a failed task. The script, its
+    arguments and its directory identify that work, or else the notebook and its first stage. The setting `data-dir`
+    alone selects another place, which is never deleted.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
@@ -337,7 +343,23 @@ class Job:
         """Calls `function` with each input, on whichever machines are free, and returns the results in input order.
 
         Every process must pass the same inputs. Raises `TaskFailed` when the first task has used all its attempts.
-        With `retry_failed`, the failed tasks first run again in up to that many further stages.
+        With `retry_failed`, the failed tasks first run again in up to that many further stages. An exception or a
+        segmentation fault costs one attempt, and `Permanent` costs all of them.
+
+        The options are:
+
+        - `name`: the name of the stage; by default that of the function.
+        - `attempts`: errors or timeouts without new progress after which a task has failed; by default 3.
+        - `timeout`: seconds for each attempt; by default no limit.
+        - `grace_period`: seconds in which a task that should stop can reach a `save`, before it is killed with its
+          subprocesses; by default 1, and more in a shutdown.
+        - `concurrency`: tasks at a time on this machine; by default one per core, or as many as the GPUs allow.
+        - `cores`, `memory`, `gpus`: what each task reserves, as in `memory="8G"`. It finds its GPUs in
+          `CUDA_VISIBLE_DEVICES`.
+        - `initializer`, `initargs`: called in each worker before its first task.
+        - `key`: returns what identifies an input, if inputs differ between processes in irrelevant parts. So does a
+          deep copy of a SciPy distribution, unless it has a `random_state`.
+        - `ignore`: the names of the function's variables or attributes that affect no result.
         """
         results: dict[int, R] = {}
         with self._start_stage(function, inputs, options, retry_failed) as outcomes:
@@ -364,7 +386,7 @@ class Job:
         self._call({"revise": _count("revision", revision, 0, 2**64 - 1)})
 
     def finish(self, result: R) -> R:
-        """Ends the job, and returns its result: that of the first process to call this."""
+        """Ends the job, and returns its result: that of the first process to call this. It may have almost 16 MiB."""
         classes = self._classes | _values.classes_in(result)
         peer = self._session.peer()
         (answer,) = self._call("finish", _values.dumps(result, classes))
@@ -377,7 +399,11 @@ class Job:
 
     @property
     def is_writer(self) -> bool:
-        """Whether this is the one process that should write the results. It is known once the job has finished."""
+        """Whether this is the one process that should write the results. It is known once the job has finished.
+
+        It is the first that has finished. If its machine is lost before it has written them, resume the job with a
+        replacement.
+        """
         if self._is_writer is None:
             raise JobError(
                 "the writer is chosen when the job finishes, because any machine may die before; write the results "
@@ -418,5 +444,21 @@ def start() -> Job:
 
     It warns if a value that a stage's function reaches differs between processes or runs. A job without settings keeps
     nothing. An interpreter can start each job only once.
+
+    A stage refuses other inputs, and other simple values that a lambda or a `functools.partial` binds, even in `once`:
+
+    - Numbers, strings, bytes, paths, enums, dates, times in whole seconds, durations in whole milliseconds, and the
+      names of functions and classes.
+    - The same in dataclasses and containers of up to 64 members, three to six levels deep depending on their sizes.
+    - The attributes of a namespace that the lambda reads, and a whole `SimpleNamespace`, but no whole
+      `argparse.Namespace`. If the script sets an attribute of `args`, bind that attribute itself.
+    - The shape of a NumPy array, and up to 100,000 of its elements if they are integers, booleans, fixed-width strings,
+      or `float64` with at most 6 significant digits and 8 decimals. So avoid `numpy.empty`, and add up results in input
+      order, because an error above about 3e-12 in a zero is a difference.
+
+    Nothing else is compared, not even the object of a method or the variables of a `def`, except that the joblib
+    backend compares closures and the defaults of nested functions. If only other values tell the stages of a loop
+    apart, give each a `name`. Declare a field that differs between processes with `compare=False` before the first run;
+    for a job that has started, pass `check_bindings=False`.
     """
     return Job(Session(is_positional=True))

@@ -100,7 +100,17 @@ def save(progress: object, *, force: bool = False) -> None:
 
     It is cheap enough for an inner loop, because it skips calls that come too soon, unless `force` is set. It raises
     `Cancelled` if the task should stop. It saves first, unless the stop may have interrupted a subprocess, whose output
-    would be incomplete.
+    would be incomplete. Call it, `restore` and `report_progress` from the task's own thread.
+
+    Progress and results are pickles of up to 2 GiB, with these rules:
+
+    - Define their classes and functions at the top level, with distinct names. They are then stored by name, so they
+      keep their identity, and a fix applies to them. A lambda, a closure from a factory and whatever a task defines are
+      stored as copies, with their old code and the variables that they use, which must be picklable. A class that
+      shares its name may be copied too, and changing its constants can make stored results unreadable.
+    - Pass changing state to a stored function as an argument. A restored function still reads the global `model`, and
+      not the one that was saved with it. If its closure or defaults share a mutable object with the progress, `save`
+      refuses it, and a result gets a copy of it.
     """
     attempt = _own_attempt()
     if attempt is None:
@@ -124,7 +134,8 @@ def save(progress: object, *, force: bool = False) -> None:
 def restore(default: T) -> T:
     """Returns the progress that this task has saved last, on any machine, or else `default`.
 
-    A task has one progress value, so it fails if it calls this function twice.
+    It changes no variable, so continue with what it returns. A task has one progress value, so it fails if it calls
+    this function twice.
     """
     attempt = _own_attempt()
     if attempt is None:

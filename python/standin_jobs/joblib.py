@@ -126,7 +126,12 @@ class _Batch:
 class Backend(ParallelBackendBase):  # type: ignore[misc]
     """Runs each call of `joblib.Parallel` as one stage, with these options.
 
-    A failure is a `TaskFailed` that also has the type of the original exception.
+    A failure is a `TaskFailed` that also has the type of the original exception. `timeout` limits each attempt.
+
+    Set `n_jobs=-1`. With `n_jobs=1`, every process does all the work itself, as it does for a search's final fit. A
+    random search, a shuffled split or a parallel estimator is refused without a `random_state` that all processes
+    share. A generator from `return_as` reads all its inputs first, and starts its stage with the first result that you
+    ask for. The backend is tested with joblib 1.6 and scikit-learn 1.9.
     """
 
     supports_return_generator = True

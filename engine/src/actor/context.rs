@@ -115,6 +115,11 @@ impl<A: Actor> Context<A> {
     /// applies backpressure by delaying new messages. If the receiver was stopped or never existed,
     /// [`Actor::on_undelivered`] is called.
     ///
+    /// If the handler of a reliable message or durable timer panics because the outbox is full, as with `unwrap`, it is
+    /// retried when there is space. That sender's later messages or the actor's timers wait meanwhile, and a blocker
+    /// names the receiver. The panic counts toward dead letters and `max_restarts` only if the outbox was empty before.
+    /// Handle the error yourself in hooks, and in actors that fill each other's outboxes, which would wait forever.
+    ///
     /// # Errors
     /// Returns a [`SendError`] if the message was not queued. This method never waits for space, because two actors
     /// with full outboxes that send to each other would deadlock.
@@ -319,6 +324,8 @@ impl<A: Actor> Context<A> {
     /// Until then the actor keeps its name, calls fail with [`Reason::Stopped`](crate::Reason::Stopped), and only
     /// [`Actor::on_undelivered`] and [`Actor::on_restored`] still run. Call `Peer::stop` to stop the actor without
     /// waiting indefinitely.
+    ///
+    /// If the state cannot be encoded, the actor gives up its messages after 10 seconds, and the peer emits an event.
     pub fn stop(&mut self) {
         self.core.wants_stop = true;
     }

@@ -58,6 +58,8 @@ pub enum Outbox {
     ///
     /// While it catches up, the actor can also receive responses to messages that it has not yet sent again. MillWheel
     /// calls this mode *weak productions*.
+    ///
+    /// The actor's checkpoints hold a counter for each receiver that it has ever had.
     Eager,
 }
 

@@ -65,6 +65,9 @@ impl Client {
     ///
     /// If the actor's host runs an earlier release, this method behaves like [`Client::ask_raw`].
     ///
+    /// The bare value does not work for a field with `#[serde(alias)]`. Unknown fields are not detected if the type
+    /// uses `flatten`, `tag` or `untagged`, or if the JSON has a struct as an array or an address in binary form.
+    ///
     /// # Errors
     /// Returns a [`CallError`], which states whether the handler ran.
     pub async fn ask_json(

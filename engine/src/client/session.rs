@@ -39,6 +39,9 @@ const CALLS_PER_CHECK: usize = 1024;
 ///
 /// A recovery from a savepoint can roll back acknowledged messages. It therefore ends the session, and all further
 /// calls fail with [`Reason::NoSuchSession`].
+///
+/// If a receiver is recreated, the session addresses the old actor until its earlier messages to it have been delivered
+/// or have failed.
 pub struct Session {
     id: u64,
     /// Whether anybody may know the id, and so come back.

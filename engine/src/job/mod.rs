@@ -248,6 +248,8 @@ impl Job {
     /// the program fail. The call must be idempotent, because an attempt that failed may have taken effect. A call
     /// that keeps failing is reported as a [blocker](crate::report::Blocker).
     ///
+    /// Do not use its timeouts to wait for long work, because that would be reported too.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use standin::job::{Job, JobError};

@@ -51,6 +51,11 @@ pub(crate) fn progress_provider() -> Box<dyn ProgressProvider> {
 impl Job {
     /// Returns the progress of the job's stages across all processes. The report lists only stages that have started.
     ///
+    /// Its records of tasks have a fixed budget: 32 KiB for failed tasks, 16 KiB for retried ones, and 8 KiB for about
+    /// 40 others. The oldest are dropped first, except for the first failure of the stage that has failed last. After
+    /// every 64 stages, the records of earlier stages are reduced to 2 KiB, unless a restart would retry their
+    /// failures.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # async fn show(job: standin::job::Job) -> Result<(), standin::job::JobError> {

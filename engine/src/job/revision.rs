@@ -65,6 +65,13 @@ impl Job {
     /// To roll the change out while the job runs, also raise the [program number](crate::Builder::program). Older
     /// processes then cannot finish the job while a newer one is up. Their results are kept for a rollback.
     ///
+    /// - An older process does end the job if all newer ones wait in [`Job::result`] and have made the same calls of
+    ///   this method, or if it finishes before a newer one has joined. An actor that finishes the job never waits.
+    /// - An older process that is still working when a program with other revisions finishes leaves with
+    ///   [`JobError::Superseded`]. One that propagates a task's failure leaves, and the job continues.
+    /// - If a newer program retries a task whose failure an older process has handled, the next stage of that process
+    ///   returns an error, unless the task has failed again. Restart the process.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use standin::job::{Job, JobError};

@@ -46,6 +46,12 @@ impl Job {
     /// The peer also leaves if `main` returns without a result. If most processes do that after a task has failed, the
     /// job fails on every machine with [`JobError::Failed`].
     ///
+    /// More than half of the processes that are up must agree on that within ten lease durations. One that waits in
+    /// [`Job::result`] and has seen no failure agrees.
+    ///
+    /// The final checkpoints need the tokio runtime, which stops too early if `main` returns an error of your own, if
+    /// it is single-threaded, or if a tokio task still holds the `Job`. The actors then resume as after a crash.
+    ///
     /// ```no_run
     /// # use standin_engine as standin;
     /// # use serde::{Deserialize, Serialize};

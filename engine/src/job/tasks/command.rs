@@ -56,6 +56,10 @@ impl<T> Task<T> {
     /// [grace period](crate::job::Map::grace_period). If the stage needs the resource `gpu`, the command sees only
     /// [this task's GPUs](Task::visible_gpus).
     ///
+    /// Background processes are killed with a warning two seconds after the command's exit, or after ten if they keep
+    /// printing. The attempt fails if one still has the standard output open then. Without Linux's `/proc`, only the
+    /// command's process group is stopped.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use standin::job::{Job, JobError};

@@ -48,6 +48,10 @@ impl TaskError {
     /// Creates an error for a lack of memory, processes or file descriptors, which an [`std::io::Error`] with such a
     /// cause also becomes. If other tasks of the stage have run beside this one, the attempt does not count, and fewer
     /// of them run together in this process.
+    ///
+    /// The process then runs only as many as have survived, and half as many after the same task's next shortage. After
+    /// twice as many successes as it runs tasks, it tries one more, and waits twice as long each time that this fails.
+    /// A shortage of a task that has run alone is an ordinary error, and restores the concurrency.
     pub fn shortage(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { is_shortage: true, ..Self::from(error) }
     }
@@ -281,6 +285,9 @@ impl<T> Task<T> {
     /// more than 2% of the task's time, some calls are skipped: after a call that took 0.2 seconds, those of the next
     /// 10 seconds. No call is skipped once the task should stop. [`Task::force_save`] never skips.
     ///
+    /// Replication takes at most about 25% of the time, and sends only the changed chunks of large progress. With more
+    /// than 33 machines, its interval grows to at most 1.5 seconds.
+    ///
     /// # Errors
     /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
     /// cannot be encoded, or contains a handle from this attempt's [`Task::store`].
@@ -371,6 +378,9 @@ impl<T> Task<T> {
     /// together with that result, so an attempt that fails stores nothing. It stays on disk until the job ends, unless
     /// the task belongs to a [scope](crate::job::Job::scope) or a [loop](crate::job::Job::iterate).
     ///
+    /// The task holds its values in memory until it returns. After values of several megabytes, glibc may keep up to 64
+    /// MiB of freed memory in each of its eight arenas per core; the variable `MALLOC_ARENA_MAX` sets their number.
+    ///
     /// # Errors
     /// Fails if the value cannot be encoded, or if this task's values exceed 2 GiB in total.
     pub fn store<V: Serialize + DeserializeOwned>(&self, value: &V) -> Result<Stored<V>, ContextError> {
@@ -390,6 +400,8 @@ impl<T> Task<T> {
     }
 
     /// Reads the value of a handle in this task's input. The value was fetched before the task started.
+    ///
+    /// Each process caches 64 MiB of values, and machines that have just read a large one pass it on to others.
     ///
     /// # Errors
     /// Fails if the handle is not part of the input.
@@ -411,6 +423,8 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
     /// [Saved progress](Task::save) includes the inputs that were added since [`Task::restore`], so a resumed attempt
     /// must skip those calls or pass equal inputs. Once such an input has a handle from [`Task::store`], later progress
     /// does not survive the attempt, because that value does not. Add such inputs before `restore` or at the end.
+    ///
+    /// Call `restore` in every attempt, including the first.
     ///
     /// # Errors
     /// Fails if the input cannot be encoded, or if the inputs that this task adds exceed 256 MiB in total.

@@ -94,6 +94,8 @@ impl Job {
     /// If a task calls actors, its result and its saved progress are committed only after the effects of those calls
     /// are durable. If a failure may have rolled them back, the task runs again.
     ///
+    /// Threads are not reused between long tasks, so keep an expensive value in a `OnceLock`, not in a thread-local.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use standin::job::{self, Job};
@@ -408,6 +410,14 @@ impl<R: DeserializeOwned> Map<R> {
     /// 3. Attempts that a machine's death or shutdown interrupts do not count. Use the same value in all processes.
     ///
     /// The count starts again when the task has saved new progress, up to ten times this number in total.
+    ///
+    /// A retry prefers another machine. It waits 5 seconds for a busy one, or until one is free if the task could fail.
+    /// A machine on which three tasks in a row fail is paused for 5 seconds, doubling up to 10 minutes, if another
+    /// works.
+    ///
+    /// A restart of the job retries failed tasks when every machine has a new process, or after 30 seconds. An old
+    /// process that returns later gets an error and must be restarted, unless it can skip the loop's round that had the
+    /// failure.
     pub fn attempts(self, attempts: u32) -> Self {
         self.with(|plan| plan.retry.attempts = attempts.max(1))
     }
@@ -418,6 +428,19 @@ impl<R: DeserializeOwned> Map<R> {
     /// After the first, a crash counts only if the task ran alone. The limit is 4 higher if the job has lost other
     /// processes too, or if the attempts ran for very different times. It is 1 lower if the cluster cannot lose another
     /// machine. Saved progress resets the count.
+    ///
+    /// - A crash is a death within 10 seconds of the task's start, or one after which the process restarts on its disk.
+    ///   Separating the task from its neighbours takes up to three crashes. The task fails 30 seconds after its last
+    ///   one. A resume within that time runs it once more, for at most 4 further crashes.
+    /// - The limit is also 4 higher if all crashes were on one machine, and an earlier attempt has failed on another.
+    /// - After two deaths, a task runs only on a machine that the cluster can lose. After one, it waits up to 20
+    ///   seconds for such a machine. If it alone has cost the job four machines and a bare majority is left, it waits
+    ///   for a new or restarted one.
+    /// - Tasks that crash only together run with less concurrency. In case they wait for each other, they run together
+    ///   again when none has ended for ten times as long as they ran before, and for at least ten minutes.
+    /// - A task that does not fail is reported as a blocker after ten crashes in a row that are less than a minute
+    ///   apart, or between which it has saved only in the first half of an attempt. So is one that has lost ten
+    ///   processes, once its stage has made no progress for ten minutes.
     pub fn crashes(self, crashes: u32) -> Self {
         self.with(|plan| plan.max_crashes = Some(crashes))
     }
@@ -434,6 +457,9 @@ impl<R: DeserializeOwned> Map<R> {
     /// After the timeout, [`Task::save`] and [`Task::check`] return an error. A function that has not returned by
     /// the end of its [grace period](Map::grace_period) is abandoned: its thread keeps running, but its result is
     /// discarded and another task takes its place. It keeps its resources until it returns.
+    ///
+    /// If its thread keeps resources, the task is retried after all others have started. From its second failed attempt
+    /// on, it fails if no resources are left for a retry after 30 seconds.
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with(|plan| plan.timeout = Some(timeout))
     }
@@ -446,6 +472,9 @@ impl<R: DeserializeOwned> Map<R> {
     /// grace period to 45% of its deadline.
     ///
     /// An async task gets a grace period only if this option is set, or if its last save was skipped.
+    ///
+    /// In a shutdown, the last progress must be replicated within the first half of the deadline. Otherwise the log
+    /// warns, and the task resumes from earlier progress.
     pub fn grace_period(self, period: Duration) -> Self {
         self.with(|plan| plan.grace = Some(period))
     }
@@ -454,6 +483,11 @@ impl<R: DeserializeOwned> Map<R> {
     /// setting `resources`, or with [`Builder::task_resource`](crate::Builder::task_resource). [`Task::slots`] tells a
     /// task which units it has. While no machine has the resource, the stage waits, and the log and the status report
     /// the reason.
+    ///
+    /// A task gets the free units with the fewest failed attempts since their last success, not counting attempts that
+    /// saved progress. While the machine has enough better units, a task's last retry waits for those, and a unit with
+    /// three failures in a row is paused for 5 seconds, doubling up to 10 minutes. An async task's units are free once
+    /// its future is dropped, so stop what it has spawned then.
     pub fn needs(self, resource: &str, count: u16) -> Self {
         self.with(|plan| plan.needs.extend((count > 0).then(|| (resource.to_owned(), count))))
     }

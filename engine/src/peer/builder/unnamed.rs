@@ -68,12 +68,14 @@ impl Builder {
     /// to the number of machines: as long as only some of them are replaced, the replacements cannot bootstrap a second
     /// cluster.
     ///
-    /// In addition, the machines must have seen no sign of an existing cluster for four lease durations, or for 20 if a
-    /// contact does not answer. A single peer without contacts does not wait.
+    /// In addition, the machines must have seen no sign of an existing cluster for four lease durations. If contacts do
+    /// not answer, they wait for 20, must outnumber those contacts, and must never have heard from a cluster. A single
+    /// peer without contacts does not wait.
     ///
-    /// For the peers of a [job](crate::job), more than half of `peers` suffice after a minute, provided that at most
-    /// one contact does not answer. The contacts should then include all machines: a cluster that is cut off from that
-    /// many replacements is protected only if two of its machines are among their contacts.
+    /// For the peers of a [job](crate::job), more than half of `peers` suffice after a minute, if none has heard from a
+    /// cluster. Every contact must then answer, unless the job has savepoints, or more than half of `peers` have seen
+    /// that contact empty. The contacts should include all machines, because replacements that list no machine of a
+    /// cluster can otherwise create a second one while they are cut off from it.
     #[must_use]
     pub fn bootstrap_expect(mut self, peers: usize) -> Self {
         self.joining.peers = Some(peers);

@@ -76,6 +76,9 @@ impl Peer {
     /// If a handler awaits this call, the calling actor cannot acknowledge messages meanwhile. Unacknowledged messages
     /// from the stopped actor to the caller, including the one being handled, are immediately reported as undelivered.
     ///
+    /// A host that is leaving waits for the delivery for up to half of its remaining time. There is no event either if
+    /// it leaves earlier, or if the checkpoint cannot be read.
+    ///
     /// # Errors
     /// Fails with [`Reason::NoSuchActor`] if the actor does not exist. Also fails if the cluster cannot commit the
     /// request in time, or if the host has neither confirmed the stop nor lost its lease by then. In the last case, the

@@ -100,6 +100,10 @@ impl Peer {
     /// The previous owner may still be running. From now on, its messages have no effect and its calls fail with
     /// [`Reason::SessionTaken`].
     ///
+    /// Repeat the same messages. A different one under a used number is never handled, and usually fails with
+    /// [`Reason::OtherMessage`]. That check covers only recent messages, and ignores the order of bytes so that maps
+    /// compare equal. The previous owner's deferred calls count as waiting at their actors until their deadlines.
+    ///
     /// # Errors
     /// Fails if the session does not exist, because it was closed or its process has been gone for longer than
     /// [`SESSION_EXPIRY`](crate::limits::SESSION_EXPIRY) (one hour). Fails with [`Reason::SessionTaken`] if another
