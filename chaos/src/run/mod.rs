@@ -3,6 +3,10 @@
 //! A run is a chain of rounds of at most two minutes. Each has actors of its own, clients and faults; at its end a
 //! majority drawn by chance is healed, which must get going, then everybody; and the calls are judged as those of
 //! a simulation are. Which fault strikes when follows from the seed; what comes of it does not.
+//!
+//! The `--out` directory holds the files that `record` describes, `summary.json`, a log for each process, and the
+//! disks. The exit status is 0 if every invariant held, 1 if one was violated, 2 if the run could not start, and 130 if
+//! a signal stopped it.
 
 mod child;
 mod clock;

@@ -1,4 +1,8 @@
 //! Which waiting tasks a process may take.
+//!
+//! A task that needs fewer neighbours waits for the emptiest process, which meanwhile gets no new tasks of that stage.
+//! After two crashes, it gets none of other stages either, unless its running tasks take so long that they may be
+//! waiting.
 
 use std::time::Duration;
 

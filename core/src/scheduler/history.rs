@@ -1,4 +1,14 @@
-//! What a task's earlier attempts say about it. docs/internals/tasks.md explains the evidence.
+//! What a task's earlier attempts say about it. docs/internals/tasks.md explains why there are three counts.
+//!
+//! - A *loss* is a death of the task's process that another process has survived. An outage of all processes is a crash
+//!   but no loss, because it looks the same as all of them running out of memory.
+//! - A *crash* is a death within 10 seconds of the task's start, or one after which the process restarts on its disk.
+//!   The nth crash divides the number of tasks in the task's process by 2ⁿ, until an attempt is well past that point.
+//! - A *strike* is a crash with no other task in the process, and with a survivor unless the job has one machine.
+//!   Unless it was quick, no other process has died during the attempt. Any other crash sets the strikes to one.
+//!
+//! Saved progress clears all three counts. So does an error well past the deaths, or a series of more errors than
+//! deaths.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

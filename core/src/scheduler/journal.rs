@@ -2,6 +2,9 @@
 //!
 //! The journal is part of every checkpoint of the scheduler, so its size is limited for the whole job. A task that
 //! succeeds quickly at its first attempt never enters it.
+//!
+//! A note is added only if its outcome is accepted, so a repeated report adds nothing. Compaction keeps quick rounds
+//! from replicating old records, but a long stage replicates the errors of its failed tasks with each checkpoint.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

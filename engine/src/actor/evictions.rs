@@ -3,6 +3,9 @@
 //! Call ids increase over time, so a watermark separates the evicted calls from newer ones. The ids of peers are
 //! comparable with each other, but those of a client only with the same client's, so each client has its own
 //! watermark. The order affects only how many retries are rejected needlessly: an evicted call is always covered.
+//!
+//! A shared watermark can also reject other callers' retries of calls that a rollback has undone. A client of release
+//! 0.1.1 or earlier draws random ids, and one in 2¹⁸ of them raises the peers' watermark.
 
 use std::time::Duration;
 

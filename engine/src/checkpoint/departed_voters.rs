@@ -4,6 +4,10 @@
 //! that only those members store would replace one that the restarted cluster could have restored.
 //!
 //! While a member is down, the last host to leave also needs one of those disks in order to commit at all.
+//!
+//! The leader keeps a peer that has left running for half a lease, or for up to 10 seconds once that host has announced
+//! its departure. Very large changes are skipped, and the commit waits only for `Timing::store`. The leader completes
+//! the missing copies before it closes the cluster.
 
 use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;

@@ -3,6 +3,9 @@
 //!
 //! Scrubbing never writes to the log. A holder whose copy cannot be repaired stays a holder: its intact chunks may
 //! complete another damaged copy, and peers that removed each other concurrently could lose a state that still exists.
+//!
+//! A pass first drops the store's caches. Recent copies that are still in the write-ahead log are verified in memory
+//! only.
 
 use futures_util::StreamExt;
 use std::io;
