@@ -1,6 +1,6 @@
 //! Turns the log of a job's processes into what the user sees: each event once, in the user's terms. It has no I/O.
 //!
-//! The library writes an event as `standin: message (name=value, ...)`. docs/reference/log-messages.md lists them.
+//! The library writes an event as `standin: message (name=value, ...)`. See docs/reference/log-messages.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

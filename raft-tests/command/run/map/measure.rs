@@ -1,4 +1,4 @@
-//! The figures of docs/start/map.md.
+//! The figures of docs/reference/map.md.
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! `standin map`: runs a command for each of many inputs. docs/start/map.md describes the behavior.
+//! `standin map`: runs a command for each of many inputs. docs/reference/map.md describes the behavior.
 //!
 //! - `inputs` and `sheet` read the lists of values, and `plan` turns them and the command into command lines.
 //! - `identity` says when a stored result is still valid.

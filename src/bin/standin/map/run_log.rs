@@ -1,5 +1,5 @@
 //! The log of a run, which outlasts its job: a table of the attempts, their standard error, and what failed ones have
-//! written. docs/start/map.md describes the files.
+//! written. docs/reference/map.md describes the files.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

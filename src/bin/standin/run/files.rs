@@ -1,4 +1,4 @@
-//! Implements `--send`, `--setup` and `--output`. docs/operate/run-files.md describes the behavior.
+//! Implements `--send`, `--setup` and `--output`. docs/operate/run.md describes the behavior.
 //!
 //! On a host, the program runs in a working directory that has the same relative paths as the launcher's current
 //! directory. `send` creates it, `download` copies the output back, and `fetch` merges it. `files.sh` and `carry.sh`
