@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use standin::client::ConnectError;
 use standin::identity::{Identity, Role};
 use standin::limits::{CLIENT_HANDSHAKES, CLIENT_REQUESTS, MAX_MESSAGE_BYTES};
-use standin::testing::Cluster;
+use standin::testing::{Cluster, Weather, World};
 use standin::{ActorChange, CallError, Client, Event, Outcome, Peer, Placement, Reason};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -120,10 +120,8 @@ async fn clients_that_flood_a_peer_are_refused_and_no_lease_lapses() {
     }
 }
 
-/// A client talks to the peer that runs its actor: its messages take as long as those of another peer.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clients_ask_takes_about_as_long_as_a_peers() {
-    let cluster = Cluster::start(2, open).await.unwrap();
+/// Returns the median times of a peer's ask and of a client's, whose only contact is that peer.
+async fn ask_times(cluster: &Cluster, asks: usize) -> [Duration; 2] {
     let home = Placement::On(cluster.node(1));
     let apples = cluster.peer(0).create("apples", Counter { n: 0 }, home).await.unwrap();
     let client = cluster.client_at(
@@ -132,7 +130,7 @@ async fn a_clients_ask_takes_about_as_long_as_a_peers() {
     );
     let client = client.await.unwrap();
     let (peer, mut took) = (cluster.peer(0), [vec![], vec![]]);
-    for _ in 0..4000 {
+    for _ in 0..asks {
         let begin = Instant::now();
         peer.ask(&apples, Add(1)).await.unwrap();
         let half = Instant::now();
@@ -140,10 +138,31 @@ async fn a_clients_ask_takes_about_as_long_as_a_peers() {
         took[0].push(half - begin);
         took[1].push(half.elapsed());
     }
-    let [peer, client] = took.map(|mut took| {
+    took.map(|mut took| {
         took.sort_unstable();
         took[took.len() / 2]
+    })
+}
+
+/// A client talks to the peer that runs its actor. Through its contact, an ask would take two round trips.
+#[test]
+fn a_clients_ask_takes_about_as_long_as_a_peers() {
+    on_simulated_ground(async {
+        let (world, delay) = (World::new(1), Duration::from_millis(10));
+        world.network().set_weather(Weather { delay, ..Weather::fair() });
+        let [peer, client] = ask_times(&Cluster::simulated(world, 2, open).await.unwrap(), 50).await;
+        assert!(
+            peer >= delay * 2 && client < peer * 5 / 4,
+            "a peer's ask takes {peer:?}, a client's {client:?}"
+        );
     });
+}
+
+/// On a busy machine, both times depend mostly on which threads have to wait for a core.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make measure"]
+async fn measure_a_clients_ask_beside_a_peers() {
+    let [peer, client] = ask_times(&Cluster::start(2, open).await.unwrap(), 4000).await;
     println!("a peer's ask takes {peer:?}, a client's {client:?}");
     assert!(client < peer * 2, "a peer's ask takes {peer:?}, a client's {client:?}");
 }
