@@ -3,6 +3,7 @@
 mod abandoned_calls;
 mod eager_router;
 mod restore_hook;
+mod shortages;
 mod survivors;
 
 use standin::actor::{ActorRef, Kind};
@@ -18,7 +19,7 @@ use crate::work::names::{self, Name, WhoMadeYou};
 pub const SCENARIO: Scenario =
     Scenario { command: "directed", play: |seed, trace| Box::pin(play(seed, trace)) };
 
-const CASES: u64 = 7;
+const CASES: u64 = 8;
 
 const ONE_LIFE: &str = "a_stop_ends_one_life";
 const SURVIVES: &str = "a_created_actor_is_not_cancelled";
@@ -34,6 +35,7 @@ pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
         Mistake::ContactsAskedInTurn => Some(JOINS),
         Mistake::CreatedActorCancelled => Some(SURVIVES),
         Mistake::AbandonedCallOvertaken => Some(abandoned_calls::IN_ORDER),
+        Mistake::ShortageChargedToTask => Some(shortages::NO_COST),
         _ => None,
     }
 }
@@ -44,6 +46,7 @@ async fn play(seed: u64, trace: Trace) -> Checked {
         4 => survivors::play(seed, trace).await,
         5 => eager_router::play(seed, trace).await,
         6 => abandoned_calls::play(seed, trace).await,
+        7 => shortages::play(seed, trace).await,
         _ => play_with_slow_disks(seed).await,
     }
 }

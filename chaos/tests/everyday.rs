@@ -212,11 +212,13 @@ fn injected_bugs_in_jobs_are_detected() {
 
 #[test]
 fn directed_faults_pass_and_detect_their_injected_bugs() {
-    assert_covers(&["directed", "--seeds", "0..7"], &["seeds passed"]);
-    for mistake in ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled"] {
+    assert_covers(&["directed", "--seeds", "0..8"], &["seeds passed"]);
+    for mistake in
+        ["StopHitsSuccessor", "ContactsAskedInTurn", "CreatedActorCancelled", "ShortageChargedToTask"]
+    {
         assert_detected(mistake, "10");
     }
-    assert_detected("AbandonedCallOvertaken", "21");
+    assert_detected("AbandonedCallOvertaken", "24");
 }
 
 #[test]

@@ -100,6 +100,7 @@ variants! {
         ResultTakenTwice,
         SupersededWorkReused,
         CrashesForgottenInNewRun,
+        ShortageChargedToTask,
     }
 
     /// All of them.

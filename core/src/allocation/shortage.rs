@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::canary::{Mistake, made};
+
 /// The number of tasks that are remembered in each set.
 const TASKS_KEPT: usize = 4096;
 
@@ -54,7 +56,7 @@ impl LaneLimit {
 
     /// `neighbours` is the number of tasks that still run, or `None` if the attempt has never had any.
     pub fn note_shortage(&mut self, task: u32, neighbours: Option<usize>) -> ShortageCause {
-        if self.culprits.contains(&task) {
+        if self.culprits.contains(&task) || made(Mistake::ShortageChargedToTask) {
             return ShortageCause::Task;
         }
         let Some(neighbours) = neighbours else {
