@@ -227,10 +227,11 @@ class Computation:
             if is_generator(value):
                 self.generators.append(name)
                 continue
-            key = self.module_values[path] = variable_key(value)
+            key = self.module_values[path] = variable_key(path, value)
             if are_parameters:
-                self._keys["references" if callable(value) else "parameters"].setdefault(name, set()).add(key)
-                self.files.update(() if callable(value) else file_names(value))
+                is_reference = callable(value) or isinstance(value, types.ModuleType)
+                self._keys["references" if is_reference else "parameters"].setdefault(name, set()).add(key)
+                self.files.update(() if is_reference else file_names(value))
 
     def add_constants(self) -> None:
         """Text in the code may name a file, or a variable of the environment."""

@@ -1,6 +1,6 @@
 """Tells an exit handler whether the script has succeeded. Python does not give it the exit status.
 
-A script has succeeded if it has run to its end, or has called `sys.exit` or `exit` without an error. Any other end
+A script has succeeded if it has run to its end, or has exited with the status 0 through `SystemExit`. Any other end
 counts as a failure, which only keeps its work.
 """
 
@@ -11,7 +11,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NoReturn
 
 from ._process import is_interactive
@@ -43,6 +43,25 @@ def watch_script() -> None:
     _script.extend(frames[-1:])
     for name in {"exit", "quit"} & vars(builtins).keys():
         setattr(builtins, name, _recording(getattr(builtins, name)))
+
+
+def _names_system_exit(code: CodeType) -> bool:
+    inner = (constant for constant in code.co_consts if isinstance(constant, CodeType))
+    return "SystemExit" in code.co_names or any(map(_names_system_exit, inner))
+
+
+def _trace_script(_frame: FrameType, event: str, details: Any) -> Any:
+    if event == "exception":
+        _exit_statuses[:] = [details[1].code] if isinstance(details[1], SystemExit) else []
+    return _trace_script
+
+
+def watch_exit() -> None:
+    """Only a trace function sees `raise SystemExit(status)`. It slows the script, so call this after the job."""
+    is_free = sys.gettrace() is None and threading.current_thread() is threading.main_thread()
+    if is_free and _script and _names_system_exit(_script[0].f_code):
+        _script[0].f_trace, _script[0].f_trace_lines = _trace_script, False
+        sys.settrace(lambda *_: None)
 
 
 def has_crashed() -> bool:

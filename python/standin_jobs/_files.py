@@ -1,9 +1,12 @@
 """Finds the names of files in a value, so that a changed file repeats the tasks that have used it."""
 
 import contextlib
+import gc
 import itertools
 import os
+import sys
 from collections.abc import Iterator
+from typing import Any
 
 #: The search ends after this many values in a row that name no file, because it is repeated for every task.
 _MAX_MISSES = 100
@@ -11,15 +14,32 @@ _MAX_PATH_LENGTH = 4096
 _END = object()
 
 
-def _members(value: object) -> Iterator[object]:
+def _is_a(value: object, module: str, name: str) -> bool:
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def _has_text(dtype: Any) -> bool:
+    return dtype.kind in "OTU"
+
+
+def _members(value: Any) -> Iterator[object]:
     if isinstance(value, dict):
         return itertools.chain.from_iterable(dict.items(value))
     if isinstance(value, (tuple, list, set, frozenset)):
         return iter(value)
+    if _is_a(value, "numpy", "ndarray"):
+        return iter(value.flat if _has_text(value.dtype) else ())
+    if _is_a(value, "pandas", "Series") or _is_a(value, "pandas", "Index"):
+        return iter(value if _has_text(value.dtype) else ())
+    if _is_a(value, "pandas", "DataFrame"):
+        columns = [at for at, dtype in enumerate(value.dtypes) if _has_text(dtype)][:_MAX_MISSES]
+        return itertools.chain.from_iterable(zip(*(value.iloc[:, at] for at in columns), strict=True))
+    if callable(value):
+        return iter(())
     with contextlib.suppress(AttributeError):
-        if not callable(value) and type(state := object.__getattribute__(value, "__dict__")) is dict:
+        if type(state := object.__getattribute__(value, "__dict__")) is dict:
             return iter(state.values())
-    return iter(())
+    return iter(gc.get_referents(value) if hasattr(type(value), "__slots__") else ())
 
 
 def file_names(value: object) -> list[bytes]:

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 from . import _process
-from ._ending import has_crashed
+from ._ending import has_crashed, watch_exit
 
 #: A script that runs more jobs in a row deletes the oldest ones early.
 _MAX_HELD = 16
@@ -62,6 +62,7 @@ class KeptJob:
             self._delete()
         else:
             _held.append(self)
+            watch_exit()
             if len(_held) > _MAX_HELD:
                 _held.pop(0)._delete()
 

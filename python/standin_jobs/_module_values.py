@@ -1,7 +1,7 @@
 """The variables of the user's own modules that a stage may read. The script or a file may have set them.
 
 A worker's module is always as its import creates it, because a part of the script's state would be inconsistent. So a
-stage is refused if the script has other values. Names with an underscore are the module's own state, such as caches.
+stage is refused if the script has other values. A variable that the code names is compared as a whole.
 """
 
 import ast
@@ -13,10 +13,10 @@ import random
 import sys
 import types
 import warnings
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from ._definitions import global_generator_name, namesakes, plain_attributes
+from ._definitions import global_generator_name, is_importable, namesakes, plain_attributes
 from ._fingerprints import remembered_key
 from ._keys import KeyMaker
 from ._modules import ModuleSource
@@ -80,33 +80,45 @@ def is_generator(value: object) -> bool:
     return isinstance(value, kinds) and not isinstance(value, random.SystemRandom) and not global_generator_name(value)
 
 
-def _has_variables(value: object, modules: Container[str]) -> bool:
-    return value.__module__ in modules if isinstance(value, type) else plain_attributes(value) is not None
+def _attributes(path: VariablePath, value: object) -> dict[str, object] | None:
+    """The attributes of a plain object are separate variables, so that the user can ignore one."""
+    return plain_attributes(value) if len(path) < _MAX_DEPTH and not isinstance(value, type) else None
 
 
 def variables(modules: Collection[str], names: set[str]) -> Iterator[tuple[VariablePath, object]]:
-    """The generators and the public values that these names lead to in a module, or in its classes and objects."""
-    waiting: list[tuple[VariablePath, object]] = [((name,), sys.modules.get(name)) for name in modules]
-    visited: set[int] = set()
-    for owner_path, owner in waiting:
+    """The variables with these names in the modules and in their classes, and all attributes of their objects."""
+
+    def named(path: VariablePath, owner: object) -> list[tuple[VariablePath, object]]:
         state = getattr(owner, "__dict__", {})
-        for name in sorted(names & state.keys()):
-            path, value = (*owner_path, name), state[name]
-            if (name.startswith("_") and not is_generator(value)) or isinstance(value, types.ModuleType):
-                continue
-            yield path, value
-            if len(path) < _MAX_DEPTH and id(value) not in visited and _has_variables(value, modules):
+        return [((*path, name), state[name]) for name in sorted(names & state.keys()) if not name.endswith("__")]
+
+    waiting = [variable for name in modules for variable in named((name,), sys.modules.get(name))]
+    visited: set[int] = set()
+    for path, value in waiting:
+        # Only the script may have imported it.
+        if isinstance(value, types.ModuleType) and value.__name__ == ".".join(path):
+            continue
+        yield path, value
+        if id(value) not in visited:
+            if isinstance(value, type) and value.__module__ in modules:
+                waiting += named(path, value)
                 visited.add(id(value))
-                waiting.append((path, value))
+            elif attributes := _attributes(path, value):
+                waiting += (((*path, name), member) for name, member in attributes.items())
+                visited.add(id(value))
 
 
-def variable_key(value: Any) -> str:
-    """A definition counts by its name. An object counts by its type if it has variables, or if it has no key."""
-    if callable(value) and hasattr(value, "__qualname__"):
-        return f"{getattr(value, '__module__', '')}:{value.__qualname__}"
-    if plain_attributes(value) is None:
-        with contextlib.suppress(Exception):
-            return remembered_key(KeyMaker(namesakes([])), value)
+def variable_key(path: VariablePath, value: Any) -> str:
+    """A definition that can be imported counts by its name. A value that has no key counts by its type."""
+    value = value.__func__ if isinstance(value, (classmethod, staticmethod)) else value
+    if callable(value) and hasattr(value, "__qualname__") and not hasattr(value, "__self__"):
+        is_method = value.__qualname__.split(".")[-2:] == list(path[-2:])
+        if isinstance(value, type) or is_method or (hasattr(value, "__module__") and is_importable(value)):
+            return f"{getattr(value, '__module__', '')}:{value.__qualname__}"
+    if (attributes := _attributes(path, value)) is not None:
+        return f"a {type(value).__qualname__} with {sorted(attributes)}"
+    with contextlib.suppress(Exception):
+        return remembered_key(KeyMaker(namesakes([])), value)
     return f"a {type(value).__qualname__}"
 
 
@@ -122,7 +134,7 @@ class VariableChecker:
             own: object = importlib.import_module(path[0])
             for name in path[1:]:
                 own = getattr(own, "__dict__", {}).get(name, self)
-            if variable_key(own) == key:
+            if variable_key(path, own) == key:
                 self._agreed[path] = key
         different = {path for path, key in keys.items() if self._agreed.get(path) != key}
         return sorted(path for path in different if path[:-1] not in different)

@@ -3,6 +3,7 @@
 import ast
 import contextlib
 import functools
+import glob
 import importlib.machinery
 import importlib.util
 import os
@@ -27,15 +28,36 @@ class ModuleSource(NamedTuple):
 _known: dict[str, tuple[object, ModuleSource | None]] = {}
 
 
+@functools.lru_cache(maxsize=256)
+def _installed_in(directory: str) -> frozenset[str]:
+    """The files and directories that an installer has put there, as `pip install --target` does."""
+    names: set[str] = set()
+    for record in glob.glob(os.path.join(glob.escape(directory), "*.dist-info", "RECORD")):
+        with contextlib.suppress(OSError, ValueError), open(record, encoding="utf-8") as file:
+            names.update(line.partition(",")[0].partition("/")[0] for line in file)
+    return frozenset(names)
+
+
+def is_installed(path: str, depth: int = 0) -> bool:
+    """`depth` is the number of packages that contain the file."""
+    parts = path.split(os.sep)
+    if path.startswith(_INSTALLED) or _PACKAGE_DIRECTORIES & set(parts):
+        return True
+    top = max(len(parts) - depth - 1, 0)
+    return parts[top] in _installed_in(os.sep.join(parts[:top]))
+
+
 def _read(spec: Any) -> ModuleSource | None:
     path = spec.origin if isinstance(spec, importlib.machinery.ModuleSpec) else None
-    if not isinstance(path, str) or not path.endswith(".py") or path.startswith(_INSTALLED):
+    if not isinstance(path, str) or not path.endswith(".py"):
         return None
+    is_package = spec.submodule_search_locations is not None
     # Another loader may change the code, so the file alone does not define the module.
-    if type(spec.loader) is not importlib.machinery.SourceFileLoader or _PACKAGE_DIRECTORIES & set(path.split(os.sep)):
+    is_plain = type(spec.loader) is importlib.machinery.SourceFileLoader
+    if not is_plain or is_installed(path, spec.name.count(".") + is_package):
         return None
     with contextlib.suppress(OSError), open(path, "rb") as file:
-        return ModuleSource(os.path.abspath(path), file.read(), spec.submodule_search_locations is not None)
+        return ModuleSource(os.path.abspath(path), file.read(), is_package)
     return None
 
 

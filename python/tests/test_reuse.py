@@ -217,9 +217,52 @@ def test_any_value_that_the_script_assigns_in_a_module_is_refused_with_all_names
     site.run(script.format(changes, "start")).exits(0, "RuntimeWarning: `config.DAYS`")
 
 
+def test_a_variable_of_a_module_is_compared_as_a_whole_whatever_its_name(site: Site) -> None:
+    (site.root / "config.py").write_text(
+        "import math, types\n_rate, options, library = 1, types.SimpleNamespace(width=1), math\n"
+        "def scaled(factor): return lambda n: factor * n\nscale, show = scaled(1), '{}a'.format\n"
+        "def work(n): return show(scale(n * _rate)), dict(**vars(options)), library.sqrt(n)"
+    )
+    script = "import cmath, config\n{}\nwith standin.Job() as job: job.map(config.work, [1])"
+    site.run(script.format("")).exits(0)
+    changes = (
+        "config._rate, config.options.width, config.library = 2, 2, cmath; "
+        "config.scale, config.show = config.scaled(2), '{}b'.format"
+    )
+    names = '["config._rate", "config.library", "config.options.width", "config.scale", "config.show"]'
+    site.run(script.format(changes)).exits(70, f"ignore={names}")
+
+
+def test_a_package_from_an_installer_is_none_of_the_scripts_modules(site: Site) -> None:
+    (site.root / "vendored-1.dist-info").mkdir()
+    (site.root / "vendored-1.dist-info/RECORD").write_text("vendored.py,,\n")
+    (site.root / "vendored.py").write_text("import os\nOWNER = os.getpid()\ndef work(n): return OWNER and n")
+    site.run("import vendored\nwith standin.Job() as job: job.map(vendored.work, [1])").exits(0)
+
+
+def test_a_changed_file_is_found_in_an_array_and_in_slots(site: Site) -> None:
+    site.write("""
+        import dataclasses, numpy
+        Row = dataclasses.make_dataclass("Row", ["path"], slots=True)
+        with standin.Job() as job:
+            print(job.map(lambda part: open(part[0]).read(), numpy.array_split(["data"], 1), name="array"))
+            print(job.map(lambda row: open(row.path).read(), [Row("data")], name="slots"))
+        sys.exit(3)
+        """)
+    for text in ("old", "newer"):
+        (site.root / "data").write_text(text)
+        assert site.python().exits(3) == f"['{text}']\n" * 2
+
+
 @pytest.mark.parametrize(
     ("end", "status"),
-    [("exit(3)", 3), ("raise SystemExit(3)", 3), ("exit()", 0), ("with contextlib.suppress(SystemExit): exit(2)", 0)],
+    [
+        ("exit(3)", 3),
+        ("raise SystemExit(3)", 3),
+        ("raise SystemExit(abs(0))", 0),
+        ("exit()", 0),
+        ("with contextlib.suppress(SystemExit): exit(2)", 0),
+    ],
 )
 def test_the_work_is_kept_unless_the_script_ends_successfully(site: Site, end: str, status: int) -> None:
     site.run(f"import contextlib\nwith standin.Job() as job: job.map(abs, [1])\n{end}").exits(status)
