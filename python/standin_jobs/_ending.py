@@ -51,8 +51,8 @@ def _names_system_exit(code: CodeType) -> bool:
 
 
 def _trace_script(_frame: FrameType, event: str, details: Any) -> Any:
-    if event == "exception":
-        _exit_statuses[:] = [details[1].code] if isinstance(details[1], SystemExit) else []
+    if event == "exception" and isinstance(details[1], SystemExit):
+        _exit_statuses[:] = [details[1].code]
     return _trace_script
 
 

@@ -86,7 +86,7 @@ def _attributes(path: VariablePath, value: object) -> dict[str, object] | None:
 
 
 def variables(modules: Collection[str], names: set[str]) -> Iterator[tuple[VariablePath, object]]:
-    """The variables with these names in the modules and in their classes, and all attributes of their objects."""
+    """The variables with these names in the modules and their definitions, and all attributes of their objects."""
 
     def named(path: VariablePath, owner: object) -> list[tuple[VariablePath, object]]:
         state = getattr(owner, "__dict__", {})
@@ -100,12 +100,24 @@ def variables(modules: Collection[str], names: set[str]) -> Iterator[tuple[Varia
             continue
         yield path, value
         if id(value) not in visited:
-            if isinstance(value, type) and value.__module__ in modules:
+            if isinstance(value, (type, types.FunctionType)) and value.__module__ in modules:
                 waiting += named(path, value)
                 visited.add(id(value))
             elif attributes := _attributes(path, value):
                 waiting += (((*path, name), member) for name, member in attributes.items())
                 visited.add(id(value))
+
+
+class _PartialKeyMaker(KeyMaker):
+    """A part that cannot be pickled, such as a lock, counts by its type, and does not hide the other parts."""
+
+    def key(self, value: object) -> str:
+        try:
+            return super().key(value)
+        except (RecursionError, ValueError):
+            raise
+        except Exception:
+            return f"a {type(value).__qualname__}"
 
 
 def variable_key(path: VariablePath, value: Any) -> str:
@@ -118,7 +130,7 @@ def variable_key(path: VariablePath, value: Any) -> str:
     if (attributes := _attributes(path, value)) is not None:
         return f"a {type(value).__qualname__} with {sorted(attributes)}"
     with contextlib.suppress(Exception):
-        return remembered_key(KeyMaker(namesakes([])), value)
+        return remembered_key(_PartialKeyMaker(namesakes([])), value)
     return f"a {type(value).__qualname__}"
 
 

@@ -181,14 +181,14 @@ def test_the_variables_of_the_scripts_modules_are_compared_with_the_tasks_and_be
     (site.root / "k").write_text("2")
     site.write("""
         from helper import scale as f
-        with standin.Job() as job:
+        with standin.Job(ignore=["helper._START"]) as job:
             job.fail(str(job.map(f, [1, 2])))
         """)
     launch(site).exits(70, "[2, 4]")
     (site.root / "k").write_text("3")
     resumed = site.spawn([site.command, "run", "-n", "3", "--resume", "--", "python", "job.py"], M="10")
     resumed.exits(70, "$M and helper.K have changed", "[30, 60]")
-    script = "import helper\nhelper.K = 7\nwith standin.Job() as job: job.map(helper.{}, [1, 2])"
+    script = "import helper\nhelper.K = 7\nwith standin.Job(ignore=['_START']) as job: job.map(helper.{}, [1, 2])"
     site.run(script.format("scale")).exits(70, "`helper.K` has another value in the script")
     site.run(script.format("draw")).exits(1, "`helper.rng` is a random generator")
     site.spawn([sys.executable, "-c", "from sys import exit; import pickle, standin_jobs; pickle.dumps(exit)"]).exits(0)
@@ -219,17 +219,18 @@ def test_any_value_that_the_script_assigns_in_a_module_is_refused_with_all_names
 
 def test_a_variable_of_a_module_is_compared_as_a_whole_whatever_its_name(site: Site) -> None:
     (site.root / "config.py").write_text(
-        "import math, types\n_rate, options, library = 1, types.SimpleNamespace(width=1), math\n"
+        "import math, threading, types\nstate = {'lock': threading.Lock(), 'size': 1}\n"
+        "_rate, options, library = 1, types.SimpleNamespace(width=1), math\n"
         "def scaled(factor): return lambda n: factor * n\nscale, show = scaled(1), '{}a'.format\n"
-        "def work(n): return show(scale(n * _rate)), dict(**vars(options)), library.sqrt(n)"
+        "def work(n): return show(scale(n * _rate)), dict(**vars(options)), library.sqrt(state['size'])"
     )
     script = "import cmath, config\n{}\nwith standin.Job() as job: job.map(config.work, [1])"
     site.run(script.format("")).exits(0)
     changes = (
         "config._rate, config.options.width, config.library = 2, 2, cmath; "
-        "config.scale, config.show = config.scaled(2), '{}b'.format"
+        "config.scale, config.show, config.state['size'] = config.scaled(2), '{}b'.format, 2"
     )
-    names = '["config._rate", "config.library", "config.options.width", "config.scale", "config.show"]'
+    names = '["config._rate", "config.library", "config.options.width", "config.scale", "config.show", "config.state"]'
     site.run(script.format(changes)).exits(70, f"ignore={names}")
 
 
