@@ -87,7 +87,8 @@ fn a_blocked_subscriber_that_was_installed_late_learns_how_many_events_it_missed
         flush();
         drop(blocked);
         let deadline = Instant::now() + Duration::from_secs(60);
-        while !log.0.lock().unwrap().ends_with(b"too slow count=3\n") {
+        let end = b"too slow count=3 advice=\"check the program that reads the log, or log at a less verbose level\"\n";
+        while !log.0.lock().unwrap().ends_with(end) {
             assert!(Instant::now() < deadline);
             flush();
         }
