@@ -16,7 +16,7 @@ pub struct JobReport {
     pub stages: Vec<StageReport>,
     /// The number of stages that are no longer listed.
     pub earlier_stages: u64,
-    /// The number of tasks in those stages.
+    /// The number of tasks that are done in those stages.
     pub earlier_tasks: u64,
     /// Machines that get no tasks because tasks fail there, each with the remaining time in milliseconds.
     pub paused_ms: BTreeMap<NodeId, u64>,
@@ -36,6 +36,9 @@ pub struct JobReport {
     /// The number of tasks that are done, and that may have started more than once.
     #[serde(skip_serializing_if = "is_default")]
     pub repeated_tasks: u64,
+    /// The number of tasks that have failed in the stages that are no longer listed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub earlier_failures: u64,
     /// The records of recent tasks that have failed an attempt, lost a process, or took at least 10 seconds. They
     /// take at most 56 KiB. The list also has the 64 oldest tasks that have been running for at least a second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -53,6 +56,11 @@ impl JobReport {
     /// Returns the number of tasks that are done in the listed stages, plus [`JobReport::earlier_tasks`].
     pub fn done_tasks(&self) -> u64 {
         self.stages.iter().map(|stage| stage.done).fold(self.earlier_tasks, u64::saturating_add)
+    }
+
+    /// Returns the number of tasks that have failed in the listed stages, plus [`JobReport::earlier_failures`].
+    pub fn failed_tasks(&self) -> u64 {
+        self.stages.iter().map(|stage| stage.failed).fold(self.earlier_failures, u64::saturating_add)
     }
 }
 

@@ -162,8 +162,7 @@ impl Scheduler {
             ChoreReceipt::Archived { stage } if !is_archived(&stage) => {}
             ChoreReceipt::Archived { stage } => {
                 if let Some(stage) = self.stages.remove(&stage).filter(|it| self.is_shown(&stage, it)) {
-                    self.earlier_tasks += u64::from(stage.total);
-                    self.earlier_stages += 1;
+                    self.count_earlier(&stage);
                 }
             }
             ChoreReceipt::Deleted(values) => self.garbage.retain(|value| !values.contains(value)),

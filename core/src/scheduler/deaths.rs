@@ -72,7 +72,11 @@ impl Scheduler {
                 !stage.offers.contains_key(&process) && step.now.since(self.resumed_at) >= TASK_LEASE;
             let Some(holder) = stage.holders.get_mut(&process) else { continue };
             let presence = step.cluster.presence(process);
-            holder.is_leaving |= presence == Presence::Leaving;
+            let is_closing = stage.offers.get(&process).is_some_and(|offer| offer.is_closing);
+            if !holder.is_leaving && (presence == Presence::Leaving || is_closing) {
+                // A second signal may kill all processes, and the next run must not take that for a crash.
+                (holder.is_leaving, step.needs_checkpoint) = (true, true);
+            }
             let is_lost = step.cluster.is_lost(process);
             if step.cluster.may_be_dead(process)
                 && !holder.is_leaving

@@ -22,7 +22,7 @@ use crate::scheduler::{Scheduler, Step, TaskSet, family_of};
 const DECISION_TIME: Duration = Duration::from_secs(5);
 
 /// Each history enlarges the scheduler's checkpoints.
-const FAILURES_REMEMBERED: usize = 500;
+const STARTS_REMEMBERED: usize = 500;
 
 /// The attempts of a closed stage. A task that crashes all processes would otherwise start each run without suspicion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,9 @@ impl Stage {
             let mut undone = self.failed.clone();
             [&self.fresh, &self.again].into_iter().for_each(|tasks| undone.add_all(tasks));
             let progress = self.history.iter().filter_map(|(task, it)| Some((*task, it.progress.clone()?)));
+            let started = self.failed.iter().chain(self.history.keys().copied());
             log.header.remainder = Some(StageRemainder {
+                started: started.filter(|task| undone.contains(*task)).take(STARTS_REMEMBERED).collect(),
                 total: self.total,
                 has_added_tasks: self.log.expansions_end > 0,
                 undone,
@@ -62,17 +64,22 @@ impl Stage {
     }
 
     fn close(&mut self) -> InterruptedAttempts {
-        let holders = std::mem::take(&mut self.holders);
-        holders.values().for_each(|holder| self.requeue(&holder.tasks));
+        let (holders, mut history) = (std::mem::take(&mut self.holders), self.history.clone());
+        // A failed task starts again with all its attempts.
+        history.retain(|task, _| !self.failed.contains(*task));
+        for holder in holders.values() {
+            self.note_starts(&holder.tasks);
+            self.requeue(&holder.tasks);
+        }
         self.offers.clear();
         self.finished = self.finished.or(self.decided).or(Some(0));
         self.is_handled = true;
-        let mut history = self.history.clone();
-        // A failed task starts again with all its attempts, but may find what the earlier ones have left.
-        history
-            .extend(self.failed.iter().take(FAILURES_REMEMBERED).map(|task| (task, TaskHistory::default())));
-        history.retain(|task, it| !self.failed.contains(*task) || *it == TaskHistory::default());
         InterruptedAttempts { history, holders }
+    }
+
+    /// A history tells the next attempt of a task that it may not be the first.
+    fn note_starts(&mut self, tasks: &TaskSet) {
+        tasks.iter().take(STARTS_REMEMBERED).for_each(|task| _ = self.history.entry(task).or_default());
     }
 
     /// Continues the attempts of the tasks that have not been inherited.
@@ -108,7 +115,7 @@ impl Scheduler {
             }
             self.retried.retain(|key, _| !is_earlier(key));
             self.extension.journal.entries.retain(|entry| !is_earlier(&entry.key));
-            (self.earlier_stages, self.earlier_tasks) = (0, 0);
+            (self.earlier_stages, self.earlier_tasks, self.extension.earlier_failures) = (0, 0, 0);
             self.extension.restored = Default::default();
             self.extension.inherited_tasks = 0;
             self.extension.repeated_tasks = 0;
@@ -172,6 +179,7 @@ impl Scheduler {
             stage.history.entry(task).or_default().progress = Some(progress);
         }
         let waiting: TaskSet = std::mem::take(&mut stage.fresh);
+        stage.note_starts(&opening.started.common(&waiting));
         stage.requeue(&waiting);
         self.stages.insert(spec.key.clone(), stage);
         // The record of a loop has no tasks, and no reader.

@@ -193,6 +193,7 @@ pub fn samples(to: &mut impl SampleSink, worker: Worker) {
     to.named("failures are confirmed", [ConfirmFailures { process, program: 300, handled: vec![key] }]);
     large_data(to, log);
     declared_stages(to, &spec);
+    starts_and_failures(to);
     to.since(crate::golden::LEVEL_8);
     let interrupted = vec![InterruptedAttempt { process, fence: 7 }];
     let reclaimed = HistoryExtension {
@@ -234,17 +235,28 @@ fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
     to.named("record of a stage", [record]);
     let progress = vec![(1, payload.clone())];
     let (undone, failed) = (tasks.clone(), tasks.clone());
-    let remainder =
-        StageRemainder { total: 301, has_added_tasks: true, undone, failed, progress: progress.clone() };
+    let remainder = StageRemainder {
+        total: 301,
+        has_added_tasks: true,
+        undone,
+        failed,
+        progress: progress.clone(),
+        started: TaskSet::default(),
+    };
     let (watched, record) = (Some(computation), Some(payload.clone()));
     let extension = SpecExtension { watched: watched.clone(), ..SpecExtension::default() };
     let header = StageHeader { watched, record, remainder: Some(remainder), ..Stage::new(spec, 300).header };
     to.named("header with a record", [header]);
-    let opening = Some(StageOpening { record: payload.clone(), progress, continues: Some("f.1.1.0".into()) });
-    let first = Some(StageOpening { record: payload.clone(), progress: vec![], continues: None });
+    let first = StageOpening {
+        record: payload.clone(),
+        progress: vec![],
+        continues: None,
+        started: TaskSet::default(),
+    };
+    let opening = StageOpening { progress, continues: Some("f.1.1.0".into()), ..first.clone() };
     let open =
         |opening| OpenStage { spec: StageSpec { extension: extension.clone(), ..spec.clone() }, opening };
-    to.named("stage is opened", [opening, first, None].map(open));
+    to.named("stage is opened", [Some(opening), Some(first), None].map(open));
     let elsewhere = StageLookup::Elsewhere(StageNews::Archived.into());
     to.named(
         "lookup of a stage",
@@ -268,6 +280,21 @@ fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
     );
     let check = RunAdmission::Check { until: 300, is_other_command: true };
     to.named("admission to a run", [RunAdmission::Entered(terms), check]);
+}
+
+fn starts_and_failures(to: &mut impl SampleSink) {
+    to.without_level("older peers ignore these fields, which only add to what a run reports");
+    let (record, started) = (Payload::Inline(vec![7].into()), TaskSet::from_iter([1, 300]));
+    to.named("started tasks", [StageRemainder { started: started.clone(), ..StageRemainder::default() }]);
+    to.named(
+        "opening with started tasks",
+        [StageOpening { record, progress: vec![], continues: None, started }],
+    );
+    to.named(
+        "scheduler with earlier failures",
+        [SchedulerExtension { earlier_failures: 7, ..Default::default() }],
+    );
+    to.named("report with earlier failures", [JobReport { earlier_failures: 7, ..JobReport::default() }]);
 }
 
 fn start_beside_loop(to: &mut impl SampleSink, spec: &StageSpec) {

@@ -220,6 +220,9 @@ pub struct StageRemainder {
     pub undone: TaskSet,
     pub failed: TaskSet,
     pub progress: Vec<(u32, Payload)>,
+    /// The tasks without a result that may have started, up to a limit.
+    #[serde(default, skip_serializing_if = "TaskSet::is_empty")]
+    pub started: TaskSet,
 }
 
 /// Asks for the record of a stage with declared parameters. With an `opening`, it opens the stage if there is none.
@@ -236,6 +239,9 @@ pub struct StageOpening {
     pub progress: Vec<(u32, Payload)>,
     /// The key of the stage that had the same tasks in the previous run.
     pub continues: Option<String>,
+    /// The tasks whose inputs may have started in an earlier run, and have no result there.
+    #[serde(default, skip_serializing_if = "TaskSet::is_empty")]
+    pub started: TaskSet,
 }
 
 /// The reply to [`OpenStage`].

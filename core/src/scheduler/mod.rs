@@ -166,6 +166,8 @@ extension! {
         /// The numbers of results that this run's stages have inherited, and that needed several attempts.
         inherited_tasks: u64,
         repeated_tasks: u64,
+        /// The number of failed tasks in the stages that `earlier_stages` counts.
+        earlier_failures: u64,
         /// The stages that may have values of interrupted attempts, and the time until those can be deleted.
         orphans_due_ms: BTreeMap<String, u64>,
         /// The newest run with declared parameters, and the attempts that the end of the previous one has interrupted.
@@ -291,10 +293,8 @@ impl Scheduler {
         if self.rounds.enter(key, step.is_archived) {
             self.needs_sweep = true;
             self.retried.retain(|key, _| self.rounds.discarded(key).is_none());
-            for (_, stage) in self.stages.extract_if(.., |key, _| self.rounds.discarded(key).is_some()) {
-                self.earlier_tasks += u64::from(stage.total);
-                self.earlier_stages += 1;
-            }
+            let discarded = self.stages.extract_if(.., |key, _| self.rounds.discarded(key).is_some());
+            Vec::from_iter(discarded).iter().for_each(|(_, stage)| self.count_earlier(stage));
         }
     }
 

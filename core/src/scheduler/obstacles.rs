@@ -81,7 +81,8 @@ impl Scheduler {
             } else if history.needs_spare(step.now) && !has_spare(task) {
                 stage.blocked(
                     why("the cluster cannot lose another machine that can run it"),
-                    "Restart or replace the dead machines, and check whether the task aborts or runs out of memory.",
+                    "After a single loss, it starts within 20 s. Otherwise restart or replace the dead machines, and \
+                     check whether the task aborts or runs out of memory.",
                 )
             } else {
                 None

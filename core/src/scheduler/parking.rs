@@ -75,9 +75,7 @@ impl Scheduler {
         if stage.parked(key).as_ref() != Some(stored) || self.only_read.contains_key(key) {
             stage.extension.generation = generation.saturating_add(1);
         } else if stage.is_dormant() && parked_generation(key, is_archived) == Some(*generation) {
-            self.earlier_tasks += u64::from(stage.done());
-            self.earlier_stages += 1;
-            self.stages.remove(key);
+            self.stages.remove(key).inspect(|stage| self.count_earlier(stage));
         }
     }
 
@@ -95,6 +93,8 @@ impl Scheduler {
         stage.restore(key, step.now);
         stage.extension.generation = generation.saturating_add(1);
         self.earlier_tasks = self.earlier_tasks.saturating_sub(stage.done().into());
+        self.extension.earlier_failures =
+            self.extension.earlier_failures.saturating_sub(stage.failures.into());
         self.earlier_stages = self.earlier_stages.saturating_sub(1);
         self.stages.insert(key.clone(), stage);
         true

@@ -22,6 +22,13 @@ impl Scheduler {
         !self.is_closed(key) && (stage.total > 0 || stage.header.record.is_none())
     }
 
+    /// Keeps the numbers of a stage that has been removed.
+    pub(super) fn count_earlier(&mut self, stage: &Stage) {
+        self.earlier_stages += 1;
+        self.earlier_tasks += u64::from(stage.done());
+        self.extension.earlier_failures += u64::from(stage.failures);
+    }
+
     pub fn report(&self, step: &Step<'_>) -> JobReport {
         let shown = self.stages.iter().filter(|(key, stage)| self.is_shown(key, stage));
         let mut stages: Vec<&Stage> = shown.map(|(_, stage)| stage).collect();
@@ -45,11 +52,12 @@ impl Scheduler {
         }
         let report =
             |stage: &Stage| stage.report(self.obstacle(stage, step).map(|obstacle| obstacle.why), step);
+        let sum = |count: fn(&Stage) -> u32| omitted.iter().map(|it| u64::from(count(it))).sum::<u64>();
         JobReport {
             stages: stages.into_iter().map(report).collect(),
             earlier_stages: self.earlier_stages + omitted.len() as u64,
-            earlier_tasks: self.earlier_tasks
-                + omitted.iter().map(|stage| u64::from(stage.total)).sum::<u64>(),
+            earlier_tasks: self.earlier_tasks + sum(Stage::done),
+            earlier_failures: self.extension.earlier_failures + sum(|stage| stage.failures),
             paused_ms,
             unsaved_ms,
             programs: self.programs.to_vec(),

@@ -222,8 +222,7 @@ impl RecordFiles {
 fn print_totals(job: &JobReport, dir: &Path) {
     if is_launcher_dir(dir) || crate::log::has_filter() {
         let (done, reused) = (job.done_tasks(), job.reused_tasks.saturating_add(job.inherited_tasks));
-        let (repeated, failed) =
-            (job.repeated_tasks, job.stages.iter().map(|stage| stage.failed).sum::<u64>());
+        let (repeated, failed) = (job.repeated_tasks, job.failed_tasks());
         crate::log::print(format_args!(
             "standin: the run has ended (done={done}, reused={reused}, repeated={repeated}, failed={failed})"
         ));

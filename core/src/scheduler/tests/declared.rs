@@ -13,8 +13,9 @@ impl SchedulerBench {
     /// With a `record`, the process proposes it. The stage continues that of the previous run.
     fn open(&mut self, process: u64, record: Option<u64>) -> StageLookup {
         let continues = Some(format!("f.{}.1.0", self.scheduler.extension.run - 1));
+        let (progress, started) = Default::default();
         let opening =
-            record.map(|record| StageOpening { record: number(record), progress: vec![], continues });
+            record.map(|record| StageOpening { record: number(record), progress, continues, started });
         let request = OpenStage { spec: self.spec(process), opening };
         self.step(|scheduler, step| scheduler.open_declared(request, step))
     }
@@ -43,6 +44,7 @@ fn a_process_of_an_earlier_run_neither_opens_a_stage_nor_gets_a_task() {
     assert_eq!(bench.open(2, Some(2)), StageLookup::Elsewhere(StageNews::Outdated.into()));
     let remainder = bench.scheduler.whole_log("f.1.1.0").unwrap().header.remainder.unwrap();
     assert_eq!(Vec::from_iter(remainder.undone.iter()), [0, 1]);
+    assert_eq!(Vec::from_iter(remainder.started.iter()), [0]);
 }
 
 /// The only process of a job is killed by its task, so each restart begins a run.

@@ -2,8 +2,8 @@
 
 use rustix::process::Pid;
 use std::collections::HashMap;
-use std::fs;
-use std::os::unix::fs::DirEntryExt;
+use std::fs::{self, File};
+use std::os::unix::fs::{DirEntryExt, FileExt};
 use std::sync::{LazyLock, Mutex};
 
 use crate::util::lock::lock;
@@ -13,7 +13,10 @@ const MAX_PROBED_IDS: usize = 200;
 
 /// The id that the kernel has assigned last.
 pub(super) fn newest_id() -> Option<i32> {
-    fs::read_to_string("/proc/sys/kernel/ns_last_pid").ok()?.trim().parse().ok()
+    static FILE: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/sys/kernel/ns_last_pid").ok());
+    let mut digits = [0; 16];
+    let length = FILE.as_ref()?.read_at(&mut digits, 0).ok()?;
+    str::from_utf8(&digits[..length]).ok()?.trim().parse().ok()
 }
 
 /// The processes that may descend from a child. If it `is_young`, ids cannot have wrapped around past its own.
@@ -35,10 +38,7 @@ fn start_of(pid: Pid) -> Option<u64> {
 fn started_since(ticks: u64) -> Vec<Pid> {
     /// A process that gets the id of an earlier one has another inode.
     static STARTS: LazyLock<Mutex<HashMap<(Pid, u64), u64>>> = LazyLock::new(Mutex::default);
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let id =
-        |entry: fs::DirEntry| Some((Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?, entry.ino()));
-    let listed = Vec::from_iter(entries.filter_map(id));
+    let listed = ids_in("/proc");
     let mut starts = lock(&STARTS);
     // The kernel lists the inode 1 if it could not create one.
     let start = |id: (Pid, u64)| {
@@ -97,12 +97,14 @@ fn stat_after_name(id: Pid) -> Option<String> {
 }
 
 fn other_thread_of(pid: Pid) -> Option<Pid> {
-    ids_in(&format!("/proc/{pid}/task")).into_iter().find(|thread| *thread != pid)
+    ids_in(&format!("/proc/{pid}/task")).into_iter().map(|(thread, _)| thread).find(|thread| *thread != pid)
 }
 
-fn ids_in(directory: &str) -> Vec<Pid> {
+/// Each id with the inode of its directory.
+fn ids_in(directory: &str) -> Vec<(Pid, u64)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).collect()
+    let id = |entry: &fs::DirEntry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
+    entries.filter_map(|entry| Some((id(&entry)?, entry.ino()))).collect()
 }
 
 /// The soft limit of file locks, or `None` if there is no limit.

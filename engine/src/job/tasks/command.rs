@@ -221,7 +221,7 @@ fn give_up_on(background: &[u32], pipes: &CommandPipes, on_event: EventHandler<'
     // A process such as `sort` is silent until it prints the whole result.
     if pipes.pipes[0].is_some() {
         let why = "the command has exited while a background process still had its output open; make it wait, or \
-                   redirect the output of that process";
+                   redirect the output of that process. In place of `> >(filter)`, write `| filter`";
         return Err(why.into());
     }
     on_event(CommandEvent::Background(background))?;

@@ -209,7 +209,7 @@ impl<T> Task<T> {
     }
 
     /// Returns whether the task may have started before, and may find what that attempt has left. Unlike
-    /// [`Task::attempt`], this includes lost machines, shutdowns, and an earlier run with the same inputs.
+    /// [`Task::attempt`], this includes lost machines, shutdowns, and an earlier run that has not finished this input.
     pub fn is_repeated(&self) -> bool {
         self.attempt.assignment.fence > 0
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use super::earlier::{append_new, inherited_results, read_digests, unless_gone};
 use super::open::DeclaredStage;
 use crate::job::JobError;
+use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::Payload;
 use crate::job::tasks::plan::ActiveStage;
 use crate::task::run_blocking;
@@ -24,6 +25,7 @@ pub(super) struct ReuseDecision {
     pub(super) inheritance: Inheritance,
     pub(super) progress: Vec<(u32, Payload)>,
     pub(super) continues: Option<String>,
+    pub(super) started: TaskSet,
     pub(super) summary: ReuseSummary,
 }
 
@@ -69,7 +71,8 @@ pub(super) async fn decide(
     decider.apply_redo();
     decider.drop_refused().await?;
     let added = decider.follow_added_tasks(&selection.groups).await?;
-    let mut decision = decider.finish();
+    let started = decider.started_before().await?;
+    let mut decision = decider.finish(started);
     decision.inheritance.added = added;
     Ok(decision)
 }
@@ -221,7 +224,26 @@ impl Decider<'_> {
         Ok(added)
     }
 
-    fn finish(self) -> ReuseDecision {
+    /// The tasks whose inputs the last stage in this place has started without finishing them. They may have left
+    /// files, whatever has been edited since.
+    async fn started_before(&self) -> Result<TaskSet, JobError> {
+        let count = self.declared.place().count;
+        let last = lock(&self.catalog)
+            .stages()
+            .find(|it| matches!(it.position(), (_, other, 0) if other == count))
+            .map(|it| (it.key.clone(), it.remainder.started.clone()));
+        let Some((key, tasks)) = last.filter(|(_, tasks)| !tasks.is_empty()) else {
+            return Ok(TaskSet::default());
+        };
+        let ((_, earlier), own) = (self.inputs_of(key).await?, self.digests.clone());
+        let inputs = BTreeSet::from_iter(tasks.iter().filter_map(|task| earlier.get(task as usize).copied()));
+        let find = move || {
+            own.iter().zip(0..).filter(|(it, _)| inputs.contains(*it)).map(|(_, task)| task).collect()
+        };
+        compute(self.stage.plan.count, find).await
+    }
+
+    fn finish(self, started: TaskSet) -> ReuseDecision {
         let Self { stage, declared, catalog, found, dropped, mut summary, .. } = self;
         let (catalog, own, place) = (lock(&catalog), &declared.declaration, declared.place());
         let (mut progress, mut versions) = (vec![], BTreeSet::new());
@@ -247,6 +269,12 @@ impl Decider<'_> {
                 && it.record.computation == own.computation
         });
         let continues = predecessor.map(|it| it.key.clone());
-        ReuseDecision { inheritance: catalog.inheritance(&found, &dropped), progress, continues, summary }
+        ReuseDecision {
+            inheritance: catalog.inheritance(&found, &dropped),
+            progress,
+            continues,
+            started,
+            summary,
+        }
     }
 }

@@ -160,7 +160,7 @@ async fn shared_digests(stage: &ActiveStage, declared: &DeclaredStage) -> Result
 /// Decides what the stage inherits, and proposes that to the scheduler.
 async fn propose(stage: &ActiveStage, declared: &DeclaredStage) -> Result<StageLookup, JobError> {
     let (plan, digests) = (&stage.plan, own_digests(stage).await?);
-    let ReuseDecision { inheritance, progress, continues, summary } =
+    let ReuseDecision { inheritance, progress, continues, started, summary } =
         decide(stage, declared, digests.clone()).await?;
     let shared = shared_digests(stage, declared).await?;
     let inputs = match shared.clone() {
@@ -183,7 +183,7 @@ async fn propose(stage: &ActiveStage, declared: &DeclaredStage) -> Result<StageL
     };
     let record = store(stage, "record", codec::encode(&record)?, INLINE_RECORD_BYTES).await?;
     let spec = StageSpec { count: if declared.is_loop { 0 } else { total }, inherited, ..stage.spec() };
-    let opening = Some(StageOpening { record: record.clone(), progress, continues });
+    let opening = Some(StageOpening { record: record.clone(), progress, continues, started });
     let lookup = ask(&stage.peer, &OpenStage { spec, opening }).await?;
     match &lookup {
         StageLookup::Open(agreed) if *agreed == record => report(stage, declared, &summary).await?,
