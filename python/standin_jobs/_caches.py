@@ -7,6 +7,7 @@ of them nor return one, and that the script has not changed or cleared since.
 import dis
 import functools
 import hashlib
+import logging
 import marshal
 import pathlib
 import types
@@ -43,6 +44,8 @@ def _describe(value: Any, seen: list[object]) -> object:
     """Raises `TypeError` for anything that belongs to one stage."""
     if type(value) in _CONSTANTS or isinstance(value, types.ModuleType):
         return repr(value)
+    if isinstance(value, logging.Logger):
+        return "logger", value.name
     if type(value) is tuple:
         return [_describe(member, seen) for member in value]
     if isinstance(value, types.BuiltinFunctionType) and isinstance(value.__self__, types.ModuleType):
@@ -73,3 +76,7 @@ def _load(name: str, key: str, function: Callable[..., object], parameters: dict
     if name not in _kept or _kept[name][0] != key:
         _kept[name] = key, functools.lru_cache(**parameters)(function)
     return _kept[name][1]
+
+
+def clear() -> None:
+    _kept.clear()

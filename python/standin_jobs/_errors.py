@@ -34,6 +34,8 @@ class TaskFailed(Exception):
         self.index = index
         self.input = input
         self.reason = reason
+        # Under joblib, the original exception may have attributes with those names.
+        self._parts = index, input, reason
 
     @property
     def exception(self) -> BaseException | None:
@@ -46,17 +48,20 @@ class TaskFailed(Exception):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Jobs store the keys of failures, so the pickle stays that of earlier releases."""
-        state = {name: value for name, value in vars(self).items() if name != "_traceback"}
+        state = {name: value for name, value in vars(self).items() if name not in ("_traceback", "_parts")}
         return TaskFailed, (self.index, self.input, self.reason), state
 
     def __str__(self) -> str:
         short = reprlib.Repr()
         short.maxstring = short.maxother = 200
-        reason = re.sub(r'^(stage ".*?"), input ".*?": ', r"\1, ", self.reason, count=1)
+        index, input, reason = self._parts
+        reason = re.sub(r'^(stage ".*?"), input ".*?": ', r"\1, ", reason, count=1)
         place, has_traceback, _ = reason.partition(": Traceback (most recent call last)")
         if has_traceback and self._traceback:
             reason = f"{place}:\n{self._traceback}"
-        text = f"task {self.index} with the input {short.repr(self.input)} failed: {reason}"
+        # An address differs between the processes, whose errors would then all be shown.
+        shown = re.sub(r" at 0x[0-9a-f]+>", ">", short.repr(input))
+        text = f"task {index} with the input {shown} failed: {reason}"
         return "".join(c if c.isprintable() or c == "\n" else repr(c)[1:-1] for c in text)
 
 

@@ -9,6 +9,7 @@ import pickle
 import sys
 import types
 import warnings
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
 
@@ -31,6 +32,7 @@ R = TypeVar("R")
 
 MAX_NAME_BYTES = 128
 _UNNAMED_ONCE = "once"
+_FOR_STAGE = "for_stage"
 _ONCE_NOTE = "a value from `once` stays as it was"
 # The sources are read as early as possible, because the user may edit them while the script runs.
 LocalModules()
@@ -135,7 +137,7 @@ def _setup_key(setup: "functools.partial[object] | None", maker: KeyMaker) -> ob
     if inspect.isbuiltin(setup.func) or (inspect.isfunction(setup.func) and is_importable(setup.func)):
         with contextlib.suppress(TypeError, ValueError, RecursionError):
             return {"shared": maker.key(setup)}
-    return "for_stage"
+    return _FOR_STAGE
 
 
 def _keys(inputs: list[Any], key: Callable[[Any], object] | None, maker: KeyMaker) -> list[str]:
@@ -247,6 +249,7 @@ class Job:
         self._variables = dict(os.environ)
         self._classes: dict[str, type] = {}
         self._is_in_block = False
+        self._stage_setups: Counter[str] = Counter()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
@@ -266,7 +269,7 @@ class Job:
             module_values=computation.module_values,
             stage=stage,
             # The tasks of earlier releases have had to call `basicConfig`, which does nothing if there is a handler.
-            loggers=_logging.describe() if is_declared else [],
+            loggers=_logging.describe(modules.sources) if is_declared else [],
             manager_key=bytes(sys.modules["multiprocessing"].current_process().authkey) if has_managers else None,
         )
 
@@ -291,6 +294,15 @@ class Job:
         for text in computation.warnings():
             warnings.warn(text, RuntimeWarning, stacklevel=4)
         return call
+
+    def _note_setup_for_stage(self, setup: object) -> None:
+        name = _name_of(setup)
+        self._stage_setups[name] += 1
+        if self._stage_setups[name] == 2:
+            _process.report(
+                f"standin: each stage starts new workers and calls `{name}` again, because it sets the variables of "
+                "that stage; to keep the workers, define it in a module, and pass it simple values"
+            )
 
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
@@ -318,6 +330,8 @@ class Job:
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
             computation.add_setup(setup)
             call["setup"] = _setup_key(setup, maker)
+            if setup and call["setup"] == _FOR_STAGE:
+                self._note_setup_for_stage(setup)
             computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
             reached = modules.reached(writer.used_modules | computation.modules)
             computation.add_modules(reached, writer.used_names)

@@ -21,10 +21,10 @@ def _private_bytes() -> int:
 
 
 class LeakWatch:
-    """What the first task of each stage has loaded is no leak."""
+    """What the first task of each stage has loaded is no leak, nor is one later step, as from a lazily loaded model."""
 
     def __init__(self) -> None:
-        self._expected = self._last = 0
+        self._expected = self._largest_step = self._last = 0
         self._stages: set[str] = set()
         self._next_check = 0.0
 
@@ -37,7 +37,9 @@ class LeakWatch:
         if is_first:
             self._stages.add(stage)
             self._expected += max(0, self._last - before)
-        limit = self._expected + max(self._expected, _MIN_LEAK_BYTES)
+        else:
+            self._largest_step = max(self._largest_step, self._last - before)
+        limit = self._expected + self._largest_step + max(self._expected, _MIN_LEAK_BYTES)
         if self._last > limit:
             gc.collect()
             self._last = _private_bytes()

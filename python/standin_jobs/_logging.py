@@ -1,9 +1,15 @@
 """Gives the workers the script's logging setup: its levels, and its handlers for standard streams and files."""
 
+import contextlib
+import fcntl
 import logging
+import os
+import pickle
 import sys
+from collections.abc import Container
 from dataclasses import dataclass
-from typing import Any
+
+import cloudpickle
 
 
 @dataclass
@@ -11,8 +17,9 @@ class _Handler:
     #: The name of a stream of `sys`, or an absolute path.
     target: str
     level: int
-    #: The arguments of its formatter.
-    layout: tuple[Any, ...] | None
+    #: Pickles, in which `None` stands for what cannot be pickled.
+    formatter: bytes
+    filters: list[bytes]
 
 
 @dataclass
@@ -23,7 +30,6 @@ class LoggerSetup:
     handlers: list[_Handler]
 
 
-_STYLES: dict[type, str] = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}
 _applied: list[LoggerSetup] = []
 _added: list[tuple[logging.Logger, logging.Handler]] = []
 
@@ -31,19 +37,33 @@ _added: list[tuple[logging.Logger, logging.Handler]] = []
 def _describe(handler: logging.Handler) -> _Handler:
     """Any other handler becomes one for standard error, so that no record is lost."""
     target = "stdout" if getattr(handler, "stream", None) is sys.stdout else "stderr"
-    target = handler.baseFilename if isinstance(handler, logging.FileHandler) else target
-    own = handler.formatter
-    if type(own) is not logging.Formatter:
-        return _Handler(target, handler.level, None)
-    return _Handler(target, handler.level, (own._fmt, own.datefmt, _STYLES.get(type(own._style), "%"), False))
+    if isinstance(handler, logging.FileHandler):
+        target = handler.baseFilename
+        if "a" not in handler.mode:
+            _append_only(handler)
+    return _Handler(target, handler.level, _pickled(handler.formatter), list(map(_pickled, handler.filters)))
 
 
-def describe() -> list[LoggerSetup]:
+def _pickled(value: object) -> bytes:
+    with contextlib.suppress(Exception):
+        return bytes(cloudpickle.dumps(value))
+    return pickle.dumps(None)
+
+
+def _append_only(handler: logging.FileHandler) -> None:
+    """In the mode "w", the script would write over the records of its workers."""
+    with handler.lock or contextlib.nullcontext(), contextlib.suppress(OSError, ValueError):
+        handler.stream = handler.stream or handler._open()
+        fcntl.fcntl(handler.stream, fcntl.F_SETFL, fcntl.fcntl(handler.stream, fcntl.F_GETFL) | os.O_APPEND)
+
+
+def describe(own_modules: Container[str]) -> list[LoggerSetup]:
     named = [it for it in list(logging.root.manager.loggerDict.values()) if isinstance(it, logging.Logger)]
     setups = []
     for logger in [logging.root, *named]:
         # A library adds its own handlers when the worker imports it.
-        is_own = logger.name == "__main__" or logger.name.partition(".")[0] not in sys.modules
+        package = logger.name.partition(".")[0]
+        is_own = package == "__main__" or package in own_modules or package not in sys.modules
         handlers = [_describe(it) for it in logger.handlers if is_own and not isinstance(it, logging.NullHandler)]
         if logger.level or handlers:
             setups.append(LoggerSetup(logger.name, logger.level, logger.propagate, handlers))
@@ -67,8 +87,8 @@ def apply(setups: list[LoggerSetup]) -> None:
             else:
                 handler = logging.FileHandler(wanted.target, encoding="utf-8", delay=True)
             handler.setLevel(wanted.level)
-            if wanted.layout:
-                handler.setFormatter(logging.Formatter(*wanted.layout))
+            handler.setFormatter(pickle.loads(wanted.formatter))
+            handler.filters = [it for it in map(pickle.loads, wanted.filters) if it is not None]
             logger.addHandler(handler)
             logger.propagate = setup.propagates
             _added.append((logger, handler))

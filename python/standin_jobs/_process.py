@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import NoReturn
 
 from ._errors import TASK_FAILED_STATUS, JobError, TaskFailed
+from ._modules import is_installed
 
 # A restart needs these as they were before the script changed them.
 _ENVIRONMENT = dict(os.environ)
@@ -74,8 +75,11 @@ def report(text: str) -> None:
 
 def flush() -> None:
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(OSError, ValueError, AttributeError):
+        # This runs after every task, and `contextlib.suppress` takes longer than a tiny one.
+        try:
             stream.flush()
+        except (OSError, ValueError, AttributeError):
+            continue
 
 
 def _reset_input() -> None:
@@ -125,6 +129,8 @@ def _on_uncaught(kind: type[BaseException], error: BaseException, frames: Traceb
     else:
         own = os.path.dirname(__file__)
         calls = [call for call in traceback.extract_tb(frames) if os.path.dirname(call.filename) != own]
+        # The call may have passed through a library such as joblib.
+        calls = [call for call in calls if not is_installed(call.filename)] or calls
         place = f" ({calls[-1].filename}, line {calls[-1].lineno})" if calls else ""
         report(f"Error{place}: {error}")
         sys.exit(error.exit_status if isinstance(error, JobError) else TASK_FAILED_STATUS)

@@ -1,5 +1,7 @@
 """A process that runs one task at a time for the peer, whose socket is its standard input."""
 
+import _signal  # type: ignore[import-not-found]
+import atexit
 import contextlib
 import faulthandler
 import gc
@@ -13,21 +15,23 @@ import warnings
 from collections.abc import Callable
 from typing import Any, BinaryIO
 
-from . import _failures, _frames, _logging, _process, _task
+from . import _caches, _failures, _frames, _logging, _process, _task
 from ._errors import Permanent
 from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
 from ._leaks import LeakWatch, has_left_work, is_ordinary
 from ._module_values import VariableChecker, describe_differences
 from ._modules import SourceFinder
+from ._open_files import OpenFiles
 from ._spawn import InheritedDefinitions
 from ._stage_file import StageReader
 
 _PACKAGE = os.path.dirname(__file__)
 _finder = SourceFinder()
 _checker = VariableChecker()
-#: The initializer that has run. The peer gives this worker only stages that have the same.
-_set_up: list[object] = []
+_files = OpenFiles()
+#: Whether the initializer has run. The peer gives this worker only stages that have the same.
+_is_set_up = False
 
 
 def _on_signal(number: int, _frame: object) -> None:
@@ -89,15 +93,16 @@ class _Stage:
             multiprocessing.current_process().authkey = environment.manager_key
 
     def _load(self) -> Callable[[Any], object]:
+        global _is_set_up
         self._apply_environment()
         environment = self.reader.environment
         _checker.compare(environment.module_values)
         function, definitions = self.reader.load_code()
         self._definitions.update(definitions)
         _logging.apply(environment.loggers)
-        if self.reader.setup and not _set_up:
+        if self.reader.setup and not _is_set_up:
             self.reader.setup()
-            _set_up.append(self.reader.setup)
+            _is_set_up = True
         # The initializer may have given a module the script's values.
         if different := _checker.compare(environment.module_values):
             if environment.is_declared:
@@ -127,6 +132,7 @@ class _Stage:
             if self._function is None:
                 self._function = self._load()
             result = self._function(self._load_input(index, output))
+            _files.flush()
             answer = _frames.RESULT, _task.encode(result, self._definitions, is_progress=False)
         except BaseException as error:
             answer = self._describe_failure(error)
@@ -148,31 +154,53 @@ def _receive(link: socket.socket) -> tuple[_frames.Frame, list[int]]:
         return _frames.Frame(kind, number, _frames.read_exactly(source, length)), files
 
 
-def _serve(link: socket.socket) -> None:
-    output, variables, process = link.makefile("wb"), dict(os.environ), os.getpid()
-    stage, leaks = None, LeakWatch()
-    while True:
-        frame, files = _receive(link)
-        if frame.kind in (_frames.STAGE, _frames.RELEASE):
-            mapping = stage.close() if stage else None
-            stage = _Stage(files[0], variables) if frame.kind == _frames.STAGE else None
-            # A class is part of a cycle. A full collection takes longer than a short stage, so it is the last resort.
-            gc.collect(1)
-            if mapping and mapping() is not None:
-                gc.collect()
-        elif stage is not None:
-            # The previous task may have installed handlers of its own.
-            for number in STOP_SIGNALS:
-                signal.signal(number, _on_signal)
-            kind, body = stage.run(frame.number, frame.body, output)
-            _process.flush()
-            if os.getpid() != process:
-                os._exit(0)
-            if stage.is_spent or leaks.has_leaked(stage.reader.environment.stage):
-                _frames.write(output, _frames.RETIRING)
-            _frames.write(output, kind, body)
-            _task.current = None
-            del body, frame
+class _Worker:
+    def __init__(self, link: socket.socket) -> None:
+        self._link = link
+        self._output = link.makefile("wb")
+        self._variables = dict(os.environ)
+        self._process = os.getpid()
+        self._stage: _Stage | None = None
+        self._leaks = LeakWatch()
+
+    def release(self, is_final: bool = False) -> None:
+        """Frees the variables of the stage. Their files are closed last, each before the one that it writes to."""
+        streams = _files.streams()
+        mapping = self._stage.close() if self._stage else None
+        self._stage = _task.current = None
+        if is_final:
+            _caches.clear()
+        # A class is part of a cycle. A full collection takes longer than a short stage, so it is the last resort.
+        gc.collect(1)
+        if streams or (mapping and mapping() is not None):
+            gc.collect()
+
+    def end(self) -> None:
+        _files.flush()
+        self.release(is_final=True)
+
+    def _run(self, stage: _Stage, task: _frames.Frame) -> None:
+        # The previous task may have installed handlers of its own. `signal.signal` takes longer than a tiny task.
+        for number in STOP_SIGNALS:
+            _signal.signal(number, _on_signal)
+        kind, body = stage.run(task.number, task.body, self._output)
+        _process.flush()
+        if os.getpid() != self._process:
+            os._exit(0)
+        if stage.is_spent or self._leaks.has_leaked(stage.reader.environment.stage):
+            _frames.write(self._output, _frames.RETIRING)
+        _frames.write(self._output, kind, body)
+        _task.current = None
+
+    def serve(self) -> None:
+        while True:
+            frame, files = _receive(self._link)
+            if frame.kind in (_frames.STAGE, _frames.RELEASE):
+                self.release()
+                self._stage = _Stage(files[0], self._variables) if frame.kind == _frames.STAGE else None
+            elif self._stage is not None:
+                self._run(self._stage, frame)
+            del frame
 
 
 def main() -> None:
@@ -182,5 +210,8 @@ def main() -> None:
     faulthandler.enable()
     _task.is_worker = True
     on_fork(_detach_fork)
+    worker = _Worker(link)
+    # This runs after the exit handlers of the tasks.
+    atexit.register(worker.end)
     with contextlib.suppress(EOFError, ConnectionError):
-        _serve(link)
+        worker.serve()

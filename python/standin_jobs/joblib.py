@@ -6,7 +6,9 @@ with standin.Job() as job, joblib.parallel_config(backend=Backend(job)):
 
 import copy
 import functools
+import itertools
 import multiprocessing
+import reprlib
 import types
 import warnings
 import weakref
@@ -76,6 +78,18 @@ def _key(flat: tuple[Any, ...], ignored: tuple[str, ...] = _SKLEARN_INTERNALS) -
     return function, arguments, relevant
 
 
+class _CallText:
+    """Shows a call as the user has written it."""
+
+    def __init__(self, call: _Call) -> None:
+        self._call = call
+
+    def __repr__(self) -> str:
+        function, arguments, keywords = self._call
+        words = [*map(reprlib.repr, arguments), *(f"{name}={reprlib.repr(it)}" for name, it in keywords.items())]
+        return f"{getattr(function, '__name__', type(function).__name__)}({', '.join(words)})"
+
+
 class _ParallelCall:
     """One call of `Parallel`. Its batches refer to it, so its stage is cancelled when joblib drops them."""
 
@@ -87,27 +101,42 @@ class _ParallelCall:
         self._outcomes: Results[object] | None = None
         self._early: dict[int, object] = {}
 
-    def take(self, job: Job, batch: range) -> list[object]:
+    def _start(self, job: Job, running: "_RunningCalls") -> Results[object]:
+        """Stages that overlap need different names, as when a loop over one generator calls `Parallel` again."""
+        first = self.options.get("name") or _run.__name__
+        names = itertools.chain([first], (f"{first} {number}" for number in itertools.count(2)))
+        running[self] = name = next(name for name in names if name not in running.values())
+        options: StageOptions = {**self.options, "name": name}
+        return job.results(_run, _flatten(self.calls), **options)
+
+    def take(self, job: Job, batch: range, running: "_RunningCalls") -> list[object]:
         """Without an order, a batch gets whichever results come next."""
-        if self._outcomes is None:
-            self._outcomes = job.results(_run, _flatten(self.calls), **self.options)
         try:
+            self._outcomes = self._outcomes or self._start(job, running)
             values = [self._result(self._outcomes, index) for index in batch]
         except BaseException:
-            self._outcomes.close()
+            running.pop(self, None)
+            if self._outcomes:
+                self._outcomes.close()
             raise
         if batch.stop == len(self.calls):
             next(self._outcomes, None)
+            running.pop(self, None)
         return values
 
     def _result(self, outcomes: Results[object], wanted: int) -> object:
         while wanted not in self._early:
             index, outcome = next(outcomes)
             if isinstance(outcome, TaskFailed):
+                outcome._parts = index, _CallText(self.calls[index]), outcome.reason
                 is_late = outcome.exception is None and ": it timed out after " in outcome.reason
                 raise with_type_of(multiprocessing.TimeoutError() if is_late else outcome.exception, outcome)
             self._early[index if self._is_ordered else wanted] = outcome
         return self._early.pop(wanted)
+
+
+#: The calls whose stages are in progress, with the names of those.
+_RunningCalls = weakref.WeakKeyDictionary[_ParallelCall, str]
 
 
 @dataclass
@@ -143,6 +172,7 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         ignored = _SKLEARN_INTERNALS + (() if job._session.is_positional else _SKLEARN_MESSAGES)
         self._options: StageOptions = {"name": "joblib", "key": functools.partial(_key, ignored=ignored), **options}
         self._states: weakref.WeakKeyDictionary[object, _ParallelState] = weakref.WeakKeyDictionary()
+        self._running = _RunningCalls()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
@@ -181,6 +211,6 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         return _Batch(call, range(first, len(call.calls)), weakref.ref(callback))
 
     def retrieve_result(self, batch: _Batch, timeout: float | None = None) -> list[object]:
-        results = batch.call.take(self._job, batch.tasks)
+        results = batch.call.take(self._job, batch.tasks, self._running)
         batch.callback()()
         return results

@@ -178,3 +178,18 @@ def test_no_stage_starts_if_the_generator_of_the_calls_fails(site: Site) -> None
     """)
     assert job.exits(0) == "[1]\n"
     assert site.lines("ran") == []
+
+
+def test_calls_can_overlap_and_an_error_names_the_call_and_the_line_of_the_script(site: Site) -> None:
+    job = site.run("""
+        import joblib
+        from standin_jobs.joblib import Backend
+        def gated(n): return n and wait_for("go") or n
+        def decode(size, suffix): (b"a" * size + suffix).decode()
+        with standin.Job() as job, joblib.parallel_config(backend=Backend(job, attempts=1)):
+            for n in joblib.Parallel(2, return_as="generator")(joblib.delayed(gated)(n) for n in range(2)):
+                print(n, joblib.Parallel(2)([joblib.delayed(abs)(-7)]))
+                log("go")
+            joblib.Parallel(2)([joblib.delayed(decode)(9000, suffix=b"\\xe9")])
+        """)
+    assert job.exits(70, "job.py, line", "with the input decode(9000, suffix=b'\\xe9') failed") == "0 [7]\n1 [7]\n"

@@ -139,7 +139,7 @@ def test_three_processes_get_the_exception_show_one_traceback_and_have_one_write
     text = re.sub(r".*(score: \d/2 done|is much slower|does not respond).*\n", "", failed.err)
     text = re.sub(r"(?<=\[)\d(?=\])|(?<=process )\d", "N", re.sub(r"/[^\s\",]+|'127[^']*'", "PATH", text))
     assert text.splitlines() == [
-        "standin: starting 3 processes; to inspect the job: standin status --token-file PATH --peer PATH",
+        "standin: starting 3 processes; to inspect the job: standin status --job PATH",
         "standin: [N] an attempt failed: task 1 of score, 'b.csv': Bad: b.csv:7",
         "[N] Error (PATH, line 23): task 1 with the input 'b.csv' failed: "
         'stage "score", attempt 2 of 2 on process N:',
@@ -154,3 +154,95 @@ def test_three_processes_get_the_exception_show_one_traceback_and_have_one_write
     site.touch("fixed")
     site.spawn([*command[:2], "--resume", *command[2:]]).exits(0, "finished: 2 tasks done (1 reused, 1 repeated)")
     assert site.lines("rows") == ["a.csv b.csv"]
+
+
+def test_the_rows_of_finished_tasks_survive_a_killed_worker_and_files_in_cycles_are_closed(site: Site) -> None:
+    job = site.run("""
+        import glob, gzip
+        class Sink:
+            def __init__(self):
+                self.plain, self.packed = open(f"{os.getpid()}.txt", "w"), gzip.open(f"{os.getpid()}.gz", "wt")
+        sink = None
+        def write(n, kind):
+            global sink
+            sink = sink or Sink()
+            if n == 2 and kind == "plain" and not os.path.exists("killed"):
+                log("killed")
+                os.kill(os.getpid(), 9)
+            print(n, file=getattr(sink, kind))
+        with standin.Job() as job:
+            job.map(lambda n: write(n, "plain"), range(4), concurrency=1)
+            print(sorted(row for name in glob.glob("*.txt") for row in open(name).read().split()))
+            list(map(os.remove, glob.glob("*.gz")))
+            job.map(lambda n: write(n, "packed"), range(4), concurrency=1)
+        print([gzip.open(name, "rt").read().split() for name in glob.glob("*.gz")])
+        """)
+    assert job.exits(0) == "['0', '1', '2', '3']\n[['0', '1', '2', '3']]\n"
+
+
+def test_a_stream_that_another_thread_writes_to_is_left_alone(site: Site) -> None:
+    job = site.run("""
+        import io, threading
+        class Watched(io.BufferedWriter):
+            def flush(self):
+                log("flushes", writer.is_alive())
+                super().flush()
+        writer = None
+        def work(n):
+            global writer, stream, done
+            if n == 0:
+                stream, done = Watched(io.FileIO("data", "w")), threading.Event()
+                writer = threading.Thread(target=done.wait)
+                writer.start()
+            if n == 2:
+                done.set()
+                writer.join()
+        with standin.Job() as job:
+            job.map(work, range(4), concurrency=1)
+        """)
+    job.exits(0)
+    assert set(site.lines("flushes")) == {"False"}
+
+
+def test_a_model_that_a_later_task_loads_is_no_leak(site: Site) -> None:
+    job = site.run("""
+        def work(n):
+            if n % 2 and not hasattr(sys, "model"):
+                sys.model = b"x" * (350 << 20)
+            time.sleep(0.25)
+            return os.getpid()
+        with standin.Job() as job:
+            print(len(set(job.map(work, range(4), concurrency=1))))
+        """)
+    assert job.exits(0) == "1\n"
+
+
+def test_the_log_of_a_module_gets_all_records_with_its_own_formatter(site: Site) -> None:
+    site.write("import logging\nlog = logging.getLogger(__name__)\ndef work(n): log.warning('task %d', n)", "lib.py")
+    site.run("""
+        import lib, logging
+        class Upper(logging.Formatter):
+            def format(self, record): return record.getMessage().upper()
+        handler = logging.FileHandler("records", mode="w")
+        handler.setFormatter(Upper())
+        lib.log.addHandler(handler)
+        with standin.Job() as job:
+            job.map(lib.work, range(2), concurrency=1)
+        lib.log.warning("the end")
+        """).exits(0)
+    assert site.lines("records") == ["TASK 0", "TASK 1", "THE END"]
+
+
+def test_a_large_exception_keeps_its_small_attributes_and_the_summary_counts_all_failures(site: Site) -> None:
+    job = site.run("""
+        def fail(n): raise subprocess.CalledProcessError(n, "tool", stderr=os.urandom(20_000))
+        with standin.Job() as job:
+            for n in range(1, 16):
+                ((_, failure),) = job.results(fail, [n], attempts=1, name=str(n))
+            print(failure.exception.returncode, failure.exception)
+        """)
+    assert job.exits(0, "0 tasks done, 15 failed") == "15 Command 'tool' returned non-zero exit status 15.\n"
+
+
+def test_a_lone_machine_refuses_a_task_that_needs_more_memory_than_it_has(site: Site) -> None:
+    site.run('with standin.Job() as job: job.map(abs, [1], memory="900T")').exits(1, "but this machine has")
