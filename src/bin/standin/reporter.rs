@@ -11,6 +11,8 @@ use tokio::time::Instant;
 use crate::screen::{count, plain};
 
 const PREFIX: &str = "standin: ";
+/// Joins the lines of a Python traceback.
+pub const LINE_SEPARATOR: &str = " \u{b6} ";
 /// Within this time, the same words from another source describe the same event.
 const SAME_EVENT: Duration = Duration::from_secs(60);
 const EVENTS_REMEMBERED: usize = 1024;
@@ -43,7 +45,7 @@ impl ClusterFacts {
             done: job.done_tasks(),
             reused: job.reused_tasks.saturating_add(job.inherited_tasks),
             repeated: job.repeated_tasks,
-            failed: job.stages.iter().map(|stage| stage.failed).sum(),
+            failed: job.failed_tasks(),
         });
         Self { hosts: hosts.collect(), totals }
     }
@@ -72,10 +74,29 @@ pub fn with_host_names(text: &str, hosts: &BTreeMap<String, String>) -> String {
     named
 }
 
+/// An error on one short line. That of a traceback is its last one.
+pub fn short_cause(why: &str) -> String {
+    let lines = Vec::from_iter(why.split(LINE_SEPARATOR).flat_map(|it| it.split("\\n")).map(str::trim));
+    let is_traceback = why.starts_with("Traceback (most recent call last)");
+    let cause = Vec::from_iter(lines[if is_traceback { lines.len() - 1 } else { 0 }..].join(" | ").chars());
+    match cause.len() {
+        ..=CAUSE_CHARACTERS => String::from_iter(cause),
+        length => {
+            let (start, end) = (&cause[..CAUSE_CHARACTERS / 2], &cause[length - CAUSE_CHARACTERS / 2..]);
+            format!("{} [...] {}", String::from_iter(start), String::from_iter(end))
+        }
+    }
+}
+
 /// One event of the library.
 struct LogLine<'a> {
     message: &'a str,
     fields: Vec<(&'a str, &'a str)>,
+}
+
+/// Python's key of a large input has digests, as in `dict#bf7e...`, which tell the user nothing.
+fn has_digest(input: &str) -> bool {
+    input.split('#').skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() == 32)
 }
 
 /// Splits `name=rest`.
@@ -132,22 +153,16 @@ impl<'a> LogLine<'a> {
 
     /// The task, and the cause on one short line.
     fn failure(&self) -> String {
-        let why = self.get("why");
-        let lines = Vec::from_iter(why.split(" \u{b6} ").flat_map(|it| it.split("\\n")).map(str::trim));
-        let is_traceback = why.starts_with("Traceback (most recent call last)");
-        let cause =
-            Vec::from_iter(lines[if is_traceback { lines.len() - 1 } else { 0 }..].join(" | ").chars());
-        let cause = match cause.len() {
-            ..=CAUSE_CHARACTERS => String::from_iter(cause),
-            length => {
-                let (start, end) = (&cause[..CAUSE_CHARACTERS / 2], &cause[length - CAUSE_CHARACTERS / 2..]);
-                format!("{} [...] {}", String::from_iter(start), String::from_iter(end))
-            }
-        };
+        let cause = short_cause(&self.get("why"));
         match (self.get("stage"), self.get("task"), self.get("input")) {
-            // The errors of `standin map` start with the input.
+            // The errors of `standin map` start with the input, unlike those of the library.
+            (stage, task, input) if stage == crate::map::STAGE && cause.starts_with("it timed out") => {
+                format!("task {task}, {}: {cause}", input.replace("\\t", " "))
+            }
             (stage, task, _) if stage == crate::map::STAGE => format!("task {task}, {cause}"),
-            (stage, task, input) if input.is_empty() => format!("task {task} of {stage}: {cause}"),
+            (stage, task, input) if input.is_empty() || has_digest(&input) => {
+                format!("task {task} of {stage}: {cause}")
+            }
             (stage, task, input) => format!("task {task} of {stage}, {input}: {cause}"),
         }
     }
@@ -159,6 +174,8 @@ pub struct Reporter {
     facts: ClusterFacts,
     /// Whether the totals are those of a process that has ended, which no report replaces.
     has_final_totals: bool,
+    /// The events that a run shows only the first time: one for each host, and the last wait.
+    shown_once: BTreeSet<String>,
     /// Why the job has failed, unless its failed tasks say so.
     reason: Option<String>,
     /// The source and the time of each recent event.
@@ -178,6 +195,10 @@ impl Reporter {
         }
     }
 
+    pub fn with_host_names(&self, text: &str) -> String {
+        if self.is_verbose { text.into() } else { with_host_names(text, &self.facts.hosts) }
+    }
+
     pub fn final_totals(&self) -> Option<TaskTotals> {
         self.facts.totals.filter(|_| self.has_final_totals)
     }
@@ -194,7 +215,7 @@ impl Reporter {
 
     /// Returns the lines for a message of the command itself, which may be empty.
     pub fn notice(&mut self, text: &str, now: Instant) -> String {
-        let text = if self.is_verbose { text.into() } else { with_host_names(text, &self.facts.hosts) };
+        let text = self.with_host_names(text);
         if let Some((label, _)) = text.split_once("] ").filter(|_| text.starts_with('[')) {
             self.is_new(format!("{label}] is down"), OWN_SOURCE, now);
         }
@@ -220,8 +241,7 @@ impl Reporter {
 
     /// Puts the names of the hosts into the error with which a program ends.
     pub fn program_line(&self, label: &str, line: &str) -> String {
-        let is_error = line.starts_with("Error") && !self.is_verbose;
-        format!("{label}{}", if is_error { with_host_names(line, &self.facts.hosts) } else { line.into() })
+        format!("{label}{}", if line.starts_with("Error") { self.with_host_names(line) } else { line.into() })
     }
 
     fn describe(&mut self, label: &str, text: &str, now: Instant) -> Option<String> {
@@ -253,10 +273,18 @@ impl Reporter {
             }
             message if message.starts_with("a task runs again with fewer others") => {
                 let text = format!(
-                    "{label}fewer tasks now run together, and this costs no attempt: {}",
+                    "{PREFIX}{label}fewer tasks now run together, and this costs no attempt: {}",
                     line.failure()
                 );
-                return self.is_new(format!("{label}{message}"), &line.get("task"), now).then_some(text);
+                return self.shown_once.insert(format!("{label}shortage")).then_some(text);
+            }
+            // The launcher's progress says so, and then the blocker.
+            "some tasks cannot start" if !label.is_empty() => return None,
+            message if message.starts_with("the job has ended; waiting briefly") => {
+                let (absent, seconds) = (line.get("absent"), line.get("seconds"));
+                let text =
+                    format!("{PREFIX}waiting up to {seconds} s, in case {absent} returns for the result");
+                return self.shown_once.insert("the last wait".into()).then_some(text);
             }
             "blocked" => {
                 let kind = format!("blocked ({})", line.get("kind"));
@@ -304,7 +332,9 @@ impl Reporter {
                 [(reused, "reused"), (repeated, "repeated")].into_iter().filter(|(number, _)| *number > 0);
             let among = Vec::from_iter(among.map(|(number, what)| format!("{number} {what}"))).join(", ");
             let among = if among.is_empty() { among } else { format!(" ({among})") };
-            parts.push(format!("{} done{among}", count(done, "task", "tasks")));
+            // A run that is cut short has only the numbers of its last report.
+            let bound = if self.has_final_totals || outcome.is_some() { "" } else { "at least " };
+            parts.push(format!("{bound}{} done{among}", count(done, "task", "tasks")));
             parts.extend((failed > 0).then(|| format!("{failed} failed")));
         }
         parts.extend((!lost.is_empty()).then(|| format!("lost [{}]", lost.join("], ["))));
@@ -354,6 +384,26 @@ mod tests {
         );
         assert_eq!(reporter.notice("blocked (disk): node-1 is full", now), "");
         assert_eq!(reporter.log_line("[a] ", "node-1 (a=1)\n", now), None);
+    }
+
+    #[test]
+    fn inputs_and_waits_are_shown_in_the_users_terms() {
+        let (mut reporter, now) = (reporter(), Instant::now());
+        let mut show = |line: &str| reporter.log_line("[a] ", &format!("standin: {line}\n"), now).unwrap();
+        assert_eq!(
+            show(
+                r#"a task attempt failed (stage="map", task=2, input="b.txt", why="it timed out after 1s")"#
+            ),
+            "standin: [a] an attempt failed: task 2, b.txt: it timed out after 1s\n"
+        );
+        assert_eq!(
+            show(&format!(r#"a task attempt failed (stage="f", task=2, input="dict#{:032x}", why="no")"#, 7)),
+            "standin: [a] an attempt failed: task 2 of f: no\n"
+        );
+        assert_eq!(show(r#"some tasks cannot start (stage="f", why="no GPU")"#), "");
+        let waits = "the job has ended; waiting briefly (node=x, absent=node-1, seconds=3)";
+        assert_eq!(show(waits), "standin: waiting up to 3 s, in case h7 returns for the result\n");
+        assert_eq!(show(waits), "");
     }
 
     #[test]

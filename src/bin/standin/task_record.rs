@@ -12,7 +12,7 @@ use tokio::task::LocalSet;
 use crate::access::Access;
 use crate::jobs::directory::{EndReport, JobDirectory};
 use crate::map::error_log;
-use crate::reporter::{ClusterFacts, with_host_names};
+use crate::reporter::{ClusterFacts, LINE_SEPARATOR, with_host_names};
 use crate::screen::{Screen, count, json, plain, plain_lines, write};
 use crate::{Finding, tasks, watch};
 
@@ -72,7 +72,7 @@ impl TaskQuery {
             attempt.outcome = AttemptOutcome::Stopped;
         }
         let outcome = failure.as_ref().map_or("The job has finished.".into(), |why| {
-            format!("The job has failed: {}", plain_lines(why))
+            format!("The job has failed: {}", plain_lines(&why.replace(LINE_SEPARATOR, "\n")))
         });
         let text = match self.index {
             Some(index) => self

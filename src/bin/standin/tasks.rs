@@ -5,7 +5,7 @@ use standin::id::NodeId;
 use standin::report::{JobReport, Report, StageReport};
 
 use crate::Finding;
-use crate::reporter::{ClusterFacts, with_host_names};
+use crate::reporter::{ClusterFacts, LINE_SEPARATOR, short_cause, with_host_names};
 use crate::screen::{Screen, count, json, plain, time};
 
 /// The maximum number of stages in the output of `status` and `top`.
@@ -124,7 +124,8 @@ pub fn stages(job: &JobReport, screen: &Screen) -> String {
     let mut notes = pauses(job);
     if job.earlier_stages > 0 {
         let stages = count(job.earlier_stages, "earlier stage", "earlier stages");
-        notes += &format!("Not listed: {stages} with {}.\n", count(job.earlier_tasks, "task", "tasks"));
+        let tasks = count(job.earlier_tasks.saturating_add(job.earlier_failures), "task", "tasks");
+        notes += &format!("Not listed: {stages} with {tasks}.\n");
     }
     for stage in &job.stages {
         let name = plain(&stage.name);
@@ -139,7 +140,9 @@ pub fn stages(job: &JobReport, screen: &Screen) -> String {
             notes += &format!("Last errors of stage {name}:\n");
         }
         for failure in &stage.errors {
-            notes += &format!("  task {} on {}: {}\n", failure.index, failure.node, plain(&failure.error));
+            let is_traceback = failure.error.contains(LINE_SEPARATOR);
+            let why = if is_traceback { short_cause(&failure.error) } else { failure.error.clone() };
+            notes += &format!("  task {} on {}: {}\n", failure.index, failure.node, plain(&why));
         }
     }
     if job.tasks.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.error.is_some()) {

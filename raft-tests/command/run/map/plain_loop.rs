@@ -45,16 +45,22 @@ fn the_log_has_each_attempt_and_what_a_failed_one_has_written() {
 fn a_task_that_finds_its_own_partial_file_is_listed_after_a_failure_or_an_interruption() {
     let script =
         r#"[ ! -e "$1.x" ] || { echo "$1 exists" >&2; exit; }; touch "$1.x"; [ "$1" = waits ]; sleep 600"#;
-    let desk = Desk::new();
-    let first = desk.map_shell("--each x=fails,waits --attempts 1 -j 2", script);
-    desk.wait_for_files(&["waits.x"]);
-    first.expect("an attempt failed", 1);
-    first.signal(Signal::INT);
-    first.exits(130, &[]);
-    let list =
-        "2 tasks have started more than once; check any files outside {out}:\n  0: x=fails\n  1: x=waits\n";
-    desk.map_shell("--each x=fails,waits", script)
-        .exits(0, &["[x=waits] waits exists", list, "(2 repeated)"]);
+    for (resume, [fails, waits]) in [("x=fails,waits", [0, 1]), ("x=waits,fails --resume", [1, 0])] {
+        let desk = Desk::new();
+        let first = desk.map_shell("--each x=fails,waits --attempts 1 -j 2", script);
+        desk.wait_for_files(&["waits.x"]);
+        first.expect("an attempt failed", 1);
+        first.signal(Signal::INT);
+        first.exits(130, &[]);
+        let mut lines = [format!("  {fails}: x=fails\n"), format!("  {waits}: x=waits\n")];
+        lines.sort();
+        let list = format!(
+            "2 tasks have started more than once; check any files outside {{out}}:\n{}",
+            lines.concat()
+        );
+        desk.map_shell(&format!("--each {resume}"), script)
+            .exits(0, &["[x=waits] waits exists", &list, "(2 repeated)"]);
+    }
 }
 
 #[test]
@@ -136,4 +142,47 @@ fn a_closed_pipe_is_no_crash_and_a_killed_attempt_leaves_no_temporary_file() {
     let output = Launcher::start(command().arg("--verbose")).exits(0, &[]);
     assert!(!output.contains("crashed") && !output.contains("killing its"), "{output}");
     desk.assert_tidy();
+}
+
+#[test]
+fn files_that_cannot_be_delivered_are_kept_and_a_large_one_does_not_hide_the_others() {
+    let desk = Desk::new();
+    let script = r#"truncate -s 70M "$TASK_OUT/large"; echo "$1" >"$TASK_OUT/small"; [ "$1" = succeeds ]"#;
+    let output = desk
+        .map_shell("--each x=succeeds,fails --attempts 1 --output o --log-dir logs", script)
+        .exits(70, &[]);
+    assert!(output.contains("until the job is deleted"), "{output}");
+    let kept = desk.standin("tasks 0").exits(0, &["Its files stay in "]);
+    let place = PathBuf::from(kept.split_once("stay in ").unwrap().1.split_once(" on ").unwrap().0);
+    assert_eq!(fs::metadata(place.join("out/large")).unwrap().len(), 70 << 20);
+    let failed = fs::read_dir(desk.run_log().join("failed")).unwrap().map(|entry| entry.unwrap().path());
+    let small = Vec::from_iter(failed.filter_map(|dir| fs::read_to_string(dir.join("out/small")).ok()));
+    assert_eq!(small, ["fails\n"]);
+}
+
+#[test]
+fn an_interruption_keeps_the_evidence_of_a_running_task() {
+    let desk = Desk::new();
+    let run = desk.map_shell("--each x=a --log-dir logs", r#"echo hangs >&2; touch "$1.runs"; sleep 600"#);
+    desk.wait_for_files(&["a.runs"]);
+    run.signal(Signal::INT);
+    run.exits(130, &[]);
+    assert_eq!(desk.logged_attempts(), ["0|x=a|it was stopped"]);
+    assert_eq!(fs::read_to_string(desk.run_log().join("stderr")).unwrap(), "[x=a] hangs\n");
+}
+
+#[test]
+fn a_second_signal_during_the_cleanup_of_tasks_is_no_crash() {
+    let desk = Desk::new();
+    let script = r#"trap 'sleep 1; touch "$1.told"' TERM; touch "$1.runs"
+        until [ -e go ]; do sleep 0.1 || true; done"#;
+    let first = desk.map_shell("--each x=a,b,c,d -j 4", script);
+    desk.wait_for_files(&["a.runs", "b.runs", "c.runs", "d.runs"]);
+    first.signal(Signal::INT);
+    desk.wait_for_files(&["a.told", "b.told", "c.told", "d.told"]);
+    first.signal(Signal::INT);
+    wait_until("it has ended", || !first.is_running());
+    desk.write("go", "");
+    let output = desk.map_shell("--each x=a,b,c,d -j 4", script).exits(0, &["4 tasks done"]);
+    assert!(!output.contains("crashed"), "{output}");
 }

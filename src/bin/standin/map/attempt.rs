@@ -2,10 +2,8 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,22 +22,21 @@ use super::error_log::{self, ErrorLog};
 use super::failed_attempts::{ATTEMPT_BYTES, FailedAttempts};
 use super::identity::{self, CommandCode, TaskInput, TaskSources};
 use super::plan::{AttemptPaths, CommandPlan};
-use super::result::{AttemptRecord, CommandOutput, TaskFile};
+use super::result::{AttemptRecord, CommandOutput};
+use super::task_files::{CollectedFiles, MAX_OUTPUT_BYTES, read_up_to, too_much_output};
 use crate::access::wall_clock;
 use crate::machine::host_name;
 use crate::run::{Console, HOST_VARIABLE, ScratchDir, remove_tree};
 
-/// The limit for the standard output and the files of one task together.
-pub const MAX_OUTPUT_BYTES: u64 = 64 << 20;
 /// The name of `{out}` in the directory of an attempt.
 const OUT_DIR: &str = "out";
-/// Each file counts with its name and this many further bytes.
-const FILE_OVERHEAD_BYTES: u64 = 16;
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Saving checkpoints takes at most the inverse of this share of an attempt's time.
 const SAVE_PAUSE_FACTOR: u32 = 4;
 /// The time that a task has to rename its first checkpoint into place, before it causes a warning.
 const RENAME_WITHIN: Duration = Duration::from_secs(60);
+/// A shorter attempt is searched for such a file only at its end.
+const FIRST_SEARCH: Duration = Duration::from_secs(1);
 
 /// What an attempt has produced so far.
 struct AttemptTrace {
@@ -81,13 +78,6 @@ struct RunnerWarnings {
     lost_output: Once,
     no_watch: Once,
     not_renamed: Once,
-}
-
-fn too_much_output() -> TaskError {
-    TaskError::permanent(
-        "its output exceeds 64 MiB; split the task, compress the output, or write it to shared storage under a \
-         temporary name and rename it",
-    )
 }
 
 impl AttemptRunner {
@@ -166,19 +156,28 @@ impl AttemptRunner {
         record.status =
             why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause).into();
         drop(log.append(format!("[attempt {}: {}]\n", task.attempt(), record.status).as_bytes()));
-        self.failed.keep(index, task.attempt(), &self.remains(&dir, index, stdout, record));
+        self.failed.keep(index, task.attempt(), &self.evidence(&dir, index, stdout, record));
         self.release(dir, false);
         Err(error.context(self.plan.describe(index)))
     }
 
-    /// The evidence of a failed attempt: the end of its standard output, and its files if they all fit.
-    fn remains(&self, dir: &Path, index: u32, mut stdout: Vec<u8>, record: AttemptRecord) -> CommandOutput {
+    /// The end of a failed attempt's standard output, and those of its files that fit.
+    fn evidence(
+        &self,
+        dir: &Path,
+        index: u32,
+        mut stdout: Vec<u8>,
+        mut record: AttemptRecord,
+    ) -> CommandOutput {
         let limit = if self.failed.has_room_for_output() { ATTEMPT_BYTES } else { 0 };
         stdout.drain(..stdout.len().saturating_sub(limit as usize));
-        let files = self.plan.has_output.then(|| self.collect_files(dir, index, limit - stdout.len() as u64));
+        let CollectedFiles { files, error, .. } = self.collect_files(dir, index, limit - stdout.len() as u64);
+        if error.is_some() && dir.exists() {
+            record.add_errors(b"\n[the log omits files that are too large or cannot be read]\n");
+        }
         CommandOutput {
             stdout: stdout.into(),
-            files: files.and_then(Result::ok).unwrap_or_default(),
+            files,
             sources: Some(TaskSources { index, files: vec![] }),
             attempt: Some(record),
         }
@@ -239,6 +238,7 @@ impl AttemptRunner {
             sources: &|| sources(false),
             is_due: false,
             has_file: paths.checkpoint.exists(),
+            started: Instant::now(),
             stray_since: None,
             next_save: Instant::now(),
         };
@@ -271,8 +271,12 @@ impl AttemptRunner {
         };
         let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
         let sources = sources(true);
-        let files = if self.plan.has_output { self.collect_files(dir, index, room)? } else { vec![] };
-        Ok(CommandOutput { files, sources, ..CommandOutput::default() })
+        match self.collect_files(dir, index, room) {
+            CollectedFiles { error: Some(error), .. } => {
+                Err(self.keep_undelivered(dir, index, record.started_ms, error))
+            }
+            CollectedFiles { files, .. } => Ok(CommandOutput { files, sources, ..CommandOutput::default() }),
+        }
     }
 
     fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
@@ -283,11 +287,19 @@ impl AttemptRunner {
     }
 
     /// Many programs append to the path that they get, as in `{out}.npy`. Those files are results too.
-    fn collect_files(&self, dir: &Path, index: u32, mut room: u64) -> Result<Vec<TaskFile>, TaskError> {
-        let out = dir.join(OUT_DIR);
-        let mut files = if out.is_file() { vec![] } else { read_files(&out, &out, &mut room)? };
+    fn collect_files(&self, dir: &Path, index: u32, room: u64) -> CollectedFiles {
+        let (out, mut collected) = (dir.join(OUT_DIR), CollectedFiles::with_room(room));
+        if !self.plan.has_output {
+            return collected;
+        } else if !out.is_file() {
+            collected.add(&out, &out);
+        }
         for entry in WalkDir::new(dir).min_depth(1).max_depth(1).sort_by_file_name() {
-            let entry = entry.map_err(|e| format!("cannot read its output: {e}"))?;
+            let Ok(entry) =
+                entry.map_err(|e| collected.error = Some(format!("cannot read its output: {e}").into()))
+            else {
+                break;
+            };
             let name = entry.file_name().to_string_lossy();
             if name.starts_with(OUT_DIR) && (name != OUT_DIR || out.is_file()) {
                 self.warnings.beside_out.call_once(|| {
@@ -297,10 +309,24 @@ impl AttemptRunner {
                         self.plan.describe(index)
                     ));
                 });
-                files.extend(read_files(entry.path(), dir, &mut room)?);
+                collected.add(entry.path(), dir);
             }
         }
-        Ok(files)
+        collected
+    }
+
+    /// The files of a successful command may be the only copies, as after `mv`, so they outlast the attempt.
+    fn keep_undelivered(&self, dir: &Path, index: u32, started_ms: u64, error: TaskError) -> TaskError {
+        let parent = self.data_dir.join(WORK_DIR).join("undelivered");
+        let place = parent.join(format!("{index}-{started_ms}"));
+        match fs::create_dir_all(&parent).and_then(|()| fs::rename(dir, &place)) {
+            Ok(()) => TaskError::permanent(format!(
+                "{error}. Its files stay in {} on {}, until the job is deleted",
+                place.display(),
+                self.host
+            )),
+            Err(_) => error,
+        }
     }
 
     fn command(
@@ -359,6 +385,7 @@ struct CheckpointSaver<'a> {
     is_due: bool,
     /// Whether the file has been restored, replaced or written.
     has_file: bool,
+    started: Instant,
     /// When something else with a similar name was first seen, such as a directory or `checkpoint.npy`.
     stray_since: Option<Instant>,
     next_save: Instant,
@@ -396,7 +423,9 @@ impl CheckpointSaver<'_> {
     }
 
     fn save(&mut self, task: &Task<TaskInput>, is_urgent: bool) -> Result<(), TaskError> {
-        self.warn_of_stray_file(RENAME_WITHIN);
+        if self.started.elapsed() >= FIRST_SEARCH {
+            self.warn_of_stray_file(RENAME_WITHIN);
+        }
         self.note_changes();
         let started = Instant::now();
         if !self.is_due || (started < self.next_save && !is_urgent) {
@@ -431,43 +460,4 @@ fn left_running(pid: u32) -> TaskError {
         name.unwrap_or_default()
     )
     .into()
-}
-
-/// Returns `None` if the file is longer than `limit`.
-fn read_up_to(path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
-    // Opening a named pipe would block.
-    let found = fs::metadata(path)?;
-    if !found.is_file() {
-        return Err(io::Error::other("it is not a regular file; archive a directory with tar"));
-    } else if found.len() > limit {
-        return Ok(None);
-    }
-    let mut content = Vec::with_capacity(found.len() as usize);
-    let length = File::open(path)?.take(limit + 1).read_to_end(&mut content)?;
-    Ok((length as u64 <= limit).then_some(content))
-}
-
-/// Reads the files at or below `root`, following links. Their names are relative to `base`.
-fn read_files(root: &Path, base: &Path, room: &mut u64) -> Result<Vec<TaskFile>, TaskError> {
-    let mut files = vec![];
-    for entry in
-        WalkDir::new(root).follow_links(true).min_depth(usize::from(root == base)).sort_by_file_name()
-    {
-        let entry = entry.map_err(|e| format!("cannot read its output: {e}"))?;
-        let name = entry.path().strip_prefix(base)?;
-        let overhead = name.as_os_str().len() as u64 + FILE_OVERHEAD_BYTES;
-        *room = room.checked_sub(overhead).ok_or_else(too_much_output)?;
-        if entry.file_type().is_dir() {
-            continue;
-        }
-        let unreadable = |e| format!("cannot read its output file {}: {e}", name.display());
-        let content = read_up_to(entry.path(), *room).map_err(unreadable)?.ok_or_else(too_much_output)?;
-        *room -= content.len() as u64;
-        files.push(TaskFile {
-            path: ByteBuf::from(name.as_os_str().as_bytes()),
-            mode: entry.metadata()?.permissions().mode() & 0o777,
-            content: content.into(),
-        });
-    }
-    Ok(files)
 }

@@ -179,7 +179,9 @@ impl Delivery {
     /// Returns the lines of the attempt's standard error.
     fn log_attempt(&mut self, index: u32, attempt: &AttemptRecord) -> String {
         let input = self.plan.describe(index);
-        let errors = labelled_lines(&self.plan.label(index), &attempt.stderr);
+        let is_silent = attempt.stderr.is_empty();
+        let errors =
+            if is_silent { String::new() } else { labelled_lines(&self.plan.label(index), &attempt.stderr) };
         self.write_log(|log| log.add(index, &input, attempt, &errors));
         errors
     }

@@ -18,7 +18,7 @@ use crate::jobs::directory::{OUTCOME, REPORT, is_store};
 use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
 use crate::reporter::RunSummary;
-use crate::run::{Console, LaunchArguments, find_program, hash_of};
+use crate::run::{Console, LaunchArguments, SUPERVISED_VARIABLE, find_program, hash_of};
 use crate::screen::size;
 
 /// These differ between the attempts of one task.
@@ -187,7 +187,7 @@ pub fn run(
     }
     let is_own = !describes_job(&resolved);
     launch.check_without_hosts(is_own)?;
-    console.take_own_log();
+    console.print_own_log();
     let (mut own_job, mut names, mut advice) = (None, Ok(()), None);
     let work = async {
         let _setup = launch.set_up_locally(console).await?;
@@ -231,7 +231,10 @@ pub fn run(
         Err(MapError::Job(JobError::Failed(why))) => (Some("the job has failed"), Some(why)),
         Err(_) => (None, None),
     };
-    if status != 0 || resolved.job_progress != Some(false) {
+    // A launcher prints its own summary.
+    if std::env::var_os(SUPERVISED_VARIABLE).is_none()
+        && (status != 0 || resolved.job_progress != Some(false))
+    {
         console.summarize(RunSummary { outcome, lost: vec![], advice }, reason);
     }
     if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {

@@ -27,6 +27,7 @@ mod related;
 mod result;
 pub mod run_log;
 mod sheet;
+mod task_files;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -113,7 +114,7 @@ pub struct MapArguments {
     /// The directory must exist, and the task's relative paths start there. The default is the job's directory.
     #[arg(long, value_name = "DIR")]
     workdir: Option<OsString>,
-    /// Count these exit statuses as success too, such as 1 for grep
+    /// Count these exit statuses of COMMAND as success too, such as 1 for grep
     #[arg(long, value_name = "STATUSES", value_delimiter = ',')]
     ok_status: Vec<u8>,
     /// Give each attempt its own TMPDIR, and delete that however the attempt ends
@@ -343,7 +344,7 @@ impl MapArguments {
             _ => std::fs::File::open(path).map_err(|e| e.to_string()).and_then(SampleSheet::read),
         };
         let sheet = sheet.map_err(|why| format!("--sheet {}: {why}", path.display()))?;
-        sheet.notice.inspect(|notice| eprintln!("standin: {}", screen::plain(notice)));
+        sheet.notices.iter().for_each(|notice| eprintln!("standin: {}", screen::plain(notice)));
         Ok(sheet.columns)
     }
 

@@ -171,6 +171,10 @@ impl CommandPlan {
         }
         if self.combinations() > MAX_TASKS {
             Err(format!("there are more than {MAX_TASKS} tasks; give each task several inputs"))
+        } else if matches!(self.template, CommandTemplate::Shell(_)) && !self.limits.ok_statuses.is_empty() {
+            Err("--ok-status would accept a script that has stopped at its first error; accept the status in the \
+                 script instead, as in `grep x \"$1\" || [ $? = 1 ]`"
+                .into())
         } else if let Some(word) = self.process_substitution() {
             Err(format!("{word} is a pipe, which only one task could read; use a file in place of <(...)"))
         } else if self.mentions("out") && !self.has_output {
@@ -202,10 +206,6 @@ impl CommandPlan {
     fn value_names(&self) -> impl Iterator<Item = &str> {
         let own = self.parameters.iter().map(|it| it.name.as_str()).filter(|name| *name != INPUT);
         ["", "stem", "index"].into_iter().chain(own)
-    }
-
-    fn workdir_has_values(&self) -> bool {
-        self.workdir.iter().any(|dir| self.value_names().any(|name| has_replacement(dir, name)))
     }
 
     fn appends_values(&self) -> bool {

@@ -209,11 +209,11 @@ impl MapProcess {
         failure: Result<Option<String>, MapError>,
         mut sink: OutcomeSink<'_>,
     ) -> Result<(), MapError> {
+        if let OutcomeSink::User(delivery) = &mut sink {
+            failed_attempts::read_all(self.data_dir())
+                .for_each(|(index, it)| delivery.note_attempt(index, &it));
+        }
         if matches!(failure, Ok(_) | Err(MapError::Job(JobError::Failed(_)))) {
-            if let OutcomeSink::User(delivery) = &mut sink {
-                failed_attempts::read_all(self.data_dir())
-                    .for_each(|(index, it)| delivery.note_attempt(index, &it));
-            }
             sink.finish().await?;
         }
         let failure = failure?;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::attempt::MAX_OUTPUT_BYTES;
 use super::delivery::TaskBitmap;
 use super::result::CommandOutput;
+use super::task_files::MAX_OUTPUT_BYTES;
 use super::{WORK_DIR, error_log, failed_attempts};
 use crate::run::is_locked;
 

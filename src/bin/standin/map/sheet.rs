@@ -13,8 +13,8 @@ const MAX_COLUMNS: usize = 1000;
 
 pub struct SampleSheet {
     pub columns: Vec<TaskParameter>,
-    /// Says which columns have another name than their heading.
-    pub notice: Option<String>,
+    /// What the user may not expect, such as a column with another name than its heading.
+    pub notices: Vec<String>,
 }
 
 fn reader(bytes: &[u8], delimiter: u8) -> Reader<&[u8]> {
@@ -29,6 +29,19 @@ fn rows(bytes: &[u8], delimiter: u8) -> impl Iterator<Item = csv::Result<ByteRec
     reader(bytes, delimiter)
         .into_byte_records()
         .filter(|row| !row.as_ref().is_ok_and(|row| row.iter().all(is_blank)))
+}
+
+fn has_line_break(field: &[u8]) -> bool {
+    field.trim_ascii_end().iter().any(|byte| b"\r\n".contains(byte))
+}
+
+/// Whether a field with a line break is quoted as a spreadsheet does it. `file` starts with its row.
+///
+/// A stray quote is not closed at the end of a field, unless it is a ditto mark, which a delimiter follows.
+fn is_quoted_on_purpose(field: &[u8], file: &[u8], delimiter: u8) -> bool {
+    let parts = Vec::from_iter(field.split(|byte| *byte == b'"'));
+    let quoted = [b"\"", &parts.join(&b"\"\""[..])[..], b"\""].concat();
+    field.first() != Some(&delimiter) && file.windows(quoted.len()).any(|text| text == quoted)
 }
 
 /// Excel names its delimiter in a first line if that is not the usual one.
@@ -77,6 +90,7 @@ impl SampleSheet {
         let required =
             Vec::from_iter(&header).into_iter().rposition(|it| !is_blank(it)).map_or(0, |last| last + 1);
         let mut lists = vec![InputList::default(); header.len()];
+        let mut first_with_lines = None;
         for (row, number) in rows.zip(2_u64..) {
             let row = row.map_err(|e| e.to_string())?;
             if row.len() < required || !row.iter().skip(header.len()).all(is_blank) {
@@ -85,11 +99,24 @@ impl SampleSheet {
                     row.len()
                 ));
             }
+            let rest = row.position().and_then(|start| bytes.get(start.byte() as usize..)).unwrap_or(bytes);
+            for field in row.iter().filter(|field| has_line_break(field)) {
+                if !is_quoted_on_purpose(field, rest, delimiter) {
+                    return Err(format!(
+                        "row {number} has a stray quote, which hides the next rows; remove it"
+                    ));
+                }
+                first_with_lines.get_or_insert(number);
+            }
             for (at, list) in lists.iter_mut().enumerate() {
                 list.push(row.get(at).unwrap_or_default()).map_err(|why| format!("row {number}: {why}"))?;
             }
         }
-        Self::of_columns(&header, lists)
+        let mut sheet = Self::of_columns(&header, lists)?;
+        sheet
+            .notices
+            .extend(first_with_lines.map(|row| format!("row {row} has a quoted cell with several lines")));
+        Ok(sheet)
     }
 
     fn of_columns(header: &ByteRecord, lists: Vec<InputList>) -> Result<Self, String> {
@@ -108,7 +135,9 @@ impl SampleSheet {
         }
         Ok(Self {
             columns,
-            notice: (!renamed.is_empty()).then(|| format!("the column {}", renamed.join(", "))),
+            notices: Vec::from_iter(
+                (!renamed.is_empty()).then(|| format!("the column {}", renamed.join(", "))),
+            ),
         })
     }
 }
@@ -141,6 +170,7 @@ mod tests {
             }
         }
         assert_eq!(table(b",x\n0,a;b\n").unwrap(), "column1=0 x=a;b");
+        assert_eq!(table(b"x,y\n0,\"a, \"\"b\"\"\nc\"\n").unwrap(), "x=0 y=a, \"b\"\nc");
     }
 
     #[test]
@@ -148,6 +178,9 @@ mod tests {
         for (file, advice) in [
             ("a,b\n1,2\n1,2,3\n", "row 3 has 3 fields"),
             ("a,b\n\"1,2\n3,4\n", "row 2 has 1 fields"),
+            ("a,b\n1,\"2\n3,4\n", "row 2 has a stray quote"),
+            ("a\tb\tc\n1\t\"\t2\n3\t\"\t4\n", "row 2 has a stray quote"),
+            ("a,b,c\n1,2,\"3\n4,5\n", "row 2 has a stray quote"),
             ("a,A\n", "two columns"),
             ("PK\x03\x04", "workbook"),
             ("", "no header"),

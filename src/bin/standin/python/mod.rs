@@ -105,7 +105,8 @@ impl PythonArguments {
         record_owner(&std::process::id().to_string());
         script.report_start(Ok(own.as_ref()))?;
         let pool = WorkerPool::new(self.worker);
-        answer(&job, &pool, commands, &mut relay).await;
+        let max_memory = if own.is_some() { job.task_memory() } else { u64::MAX };
+        answer(&job, &pool, max_memory, commands, &mut relay).await;
         let peer = job.peer().clone();
         // This fails the job if the script has ended because of a failed task.
         drop(job);
@@ -159,6 +160,7 @@ fn record_owner(owner: &str) {
 async fn answer(
     job: &Job,
     pool: &Arc<WorkerPool>,
+    max_memory: u64,
     mut commands: mpsc::Receiver<ScriptCommand>,
     relay: &mut SignalRelay,
 ) {
@@ -166,7 +168,7 @@ async fn answer(
     loop {
         tokio::select! {
             command = commands.recv() => match command {
-                Some(ScriptCommand::Request(request)) => answers.push(request.start(job, pool)),
+                Some(ScriptCommand::Request(request)) => answers.push(request.start(job, pool, max_memory)),
                 Some(ScriptCommand::Stop(signal)) => break relay.pass_on(signal).await,
                 None => return,
             },

@@ -24,6 +24,7 @@ use super::{advice, frames, stamped};
 use crate::file_stamps::FileRole;
 use crate::machine::GPU;
 use crate::quantities;
+use crate::screen::size;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -129,11 +130,11 @@ enum StartedCall {
 }
 
 impl ScriptRequest {
-    /// Names a stage immediately. The future does the rest.
-    pub fn start<'a>(self, job: &'a Job, pool: &Arc<WorkerPool>) -> LocalBoxFuture<'a, ()> {
+    /// Names a stage immediately. The future does the rest. No machine of the job can have more than `max_memory`.
+    pub fn start<'a>(self, job: &'a Job, pool: &Arc<WorkerPool>, max_memory: u64) -> LocalBoxFuture<'a, ()> {
         let Self { call, answers, file } = self;
         let call = call.and_then(|json| Ok(serde_json::from_slice(&json)?)).map_err(unreadable);
-        let started = call.and_then(|call| start(call, file, job, pool));
+        let started = call.and_then(|call| start(call, file, job, pool, max_memory));
         let work = async move {
             answers.set_nonblocking(true)?;
             let (mut from_script, to_script) = UnixStream::from_std(answers)?.into_split();
@@ -158,9 +159,18 @@ fn start(
     mut file: File,
     job: &Job,
     pool: &Arc<WorkerPool>,
+    max_memory: u64,
 ) -> Result<StartedCall, JobError> {
     Ok(match call {
         ScriptCall::Stage(call) => {
+            let memory = call.memory.as_deref().map_or(Ok(0), quantities::memory);
+            let memory = memory.map_err(|why| JobError::Settings(format!("memory: {why}")))?;
+            if memory > max_memory {
+                let (needed, found) = (size(memory), size(max_memory));
+                return Err(JobError::Settings(format!(
+                    "memory: a task needs {needed}, but this machine has {found}"
+                )));
+            }
             let (parameters, path) =
                 (call.computation.parameters(), |name| PathBuf::from(OsString::from_vec(name)));
             let possible =
@@ -178,10 +188,7 @@ fn start(
             let (runner, checker) = (open.runner(), open.runner());
             let mut stage =
                 job.run(&call.name, call.keys, move |_, task| runner.run(task)).needs(GPU, call.gpus);
-            let memory = call.memory.as_deref().map_or(Ok(0), quantities::memory);
-            stage = stage
-                .cores(call.cores)
-                .memory(memory.map_err(|why| JobError::Settings(format!("memory: {why}")))?);
+            stage = stage.cores(call.cores).memory(memory);
             stage = call.concurrency.into_iter().fold(stage, Map::concurrency);
             stage = call.attempts.into_iter().fold(stage, Map::attempts);
             stage = call.timeout_ms.map(Duration::from_millis).into_iter().fold(stage, Map::timeout);

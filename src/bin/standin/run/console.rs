@@ -1,32 +1,31 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
 mod lines;
+mod printer;
 mod repeats;
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use standin::identity::Token;
 use standin::report::Report;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::reporter::{ClusterFacts, Reporter, RunSummary};
+use crate::reporter::{ClusterFacts, RunSummary};
 use crate::screen::plain_lines;
 use lines::LineSplitter;
-use repeats::{ErrorSource, RepeatFilter};
+use printer::Printer;
+use repeats::ErrorSource;
 
 /// Processes wait while this many of their writes are queued. The rest of the queue is reserved for notices.
 const QUEUED_WRITES: usize = 16;
 const QUEUE_CAPACITY: usize = 4096;
-/// Without a terminal, the progress is printed at most this often.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The user is notified when the output has been blocked for this long.
 const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
 
@@ -101,14 +100,7 @@ impl Console {
     pub fn start(is_verbose: bool) -> io::Result<Self> {
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let output_loss = Arc::<OnceLock<String>>::default();
-        let printer = Printer {
-            stdout: stdout_file()?,
-            bar: None,
-            printed: None,
-            repeats: RepeatFilter::default(),
-            reporter: Reporter::new(is_verbose),
-            output_loss: output_loss.clone(),
-        };
+        let printer = Printer::new(is_verbose, output_loss.clone())?;
         std::thread::Builder::new().name("console".into()).spawn(|| printer.serve(requests))?;
         Ok(Self {
             queue,
@@ -124,7 +116,7 @@ impl Console {
     }
 
     /// Prints the log of this process's own job too.
-    pub fn take_own_log(&self) {
+    pub fn print_own_log(&self) {
         let queue = self.queue.clone();
         standin::job::filter_messages(move |line| {
             let (printed, wait) = oneshot::channel();
@@ -266,131 +258,6 @@ impl PrefixedOutput {
         }
         drop(self.console.queue.send(PrintRequest::Exited { source: self.source, is_error }).await);
         self.last_line
-    }
-}
-
-struct Printer {
-    stdout: File,
-    bar: Option<ProgressBar>,
-    /// The last progress that was printed as a line, and when.
-    printed: Option<(String, Instant)>,
-    repeats: RepeatFilter,
-    reporter: Reporter,
-    output_loss: Arc<OnceLock<String>>,
-}
-
-impl Printer {
-    fn serve(mut self, mut requests: mpsc::Receiver<PrintRequest>) {
-        let is_terminal = !ProgressDrawTarget::stderr().is_hidden();
-        let (shares_terminal, mut is_within_line) = (io::stdout().is_terminal(), false);
-        while let Some(request) = requests.blocking_recv() {
-            match request {
-                PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
-                PrintRequest::Notice(text) => {
-                    let text = self.reporter.notice(&text, Instant::now());
-                    self.write_errors(|_| text);
-                }
-                PrintRequest::OwnLog(line, _printed) => {
-                    let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
-                    self.write_errors(|_| text);
-                }
-                PrintRequest::Facts(facts) => self.reporter.observe(facts),
-                PrintRequest::Summary(summary, reason) => {
-                    self.erase();
-                    reason.inspect(|why| self.reporter.note_failure(why));
-                    let text = self.reporter.summarize(summary);
-                    self.write_errors(|repeats| repeats.take_due(None) + &text);
-                }
-                PrintRequest::Errors(source, text, _permit) => self.report_errors(source, &text),
-                PrintRequest::Exited { source, is_error } => {
-                    self.write_errors(|repeats| repeats.end(source, is_error))
-                }
-                PrintRequest::Tick => self.write_errors(|repeats| repeats.take_due(Some(Instant::now()))),
-                PrintRequest::Output(bytes, _permit) => {
-                    if shares_terminal {
-                        self.erase();
-                        is_within_line = !bytes.ends_with(b"\n");
-                    }
-                    // Nothing follows a loss, so that the output has no gap.
-                    if self.output_loss.get().is_none() {
-                        self.write_output(&bytes);
-                    }
-                }
-                PrintRequest::Progress(Some(_)) if is_within_line => {}
-                PrintRequest::Progress(Some(stage)) if is_terminal => self.draw(stage),
-                PrintRequest::Progress(Some(stage)) => self.print_progress(stage.text),
-                PrintRequest::Progress(None) => self.erase(),
-                PrintRequest::Flush(done) => {
-                    self.erase();
-                    self.write_errors(|repeats| repeats.take_due(None));
-                    let _ = done.send(());
-                }
-            }
-        }
-    }
-
-    fn report_errors(&mut self, source: ErrorSource, text: &str) {
-        let (mut shown, now) = (String::new(), Instant::now());
-        for line in text.split_inclusive('\n') {
-            let (label, line) = line.split_at_checked(source.prefix_bytes).unwrap_or(("", line));
-            shown += &match self.reporter.log_line(label, line, now) {
-                Some(event) => event,
-                None => self.repeats.push(source, &self.reporter.program_line(label, line), now),
-            };
-        }
-        self.write_errors(|_| shown);
-    }
-
-    fn write_errors(&mut self, take: impl FnOnce(&mut RepeatFilter) -> String) {
-        let text = take(&mut self.repeats);
-        if !text.is_empty() {
-            self.write_above_bar(StdStream::Err, &text);
-        }
-    }
-
-    fn write_above_bar(&mut self, stream: StdStream, text: &str) {
-        match self.bar.clone() {
-            Some(bar) => bar.suspend(|| self.write(stream, text)),
-            None => self.write(stream, text),
-        }
-    }
-
-    fn write(&mut self, stream: StdStream, text: &str) {
-        match stream {
-            // Later lines are still written after a loss, because they may be a log that the user follows.
-            StdStream::Out => self.write_output(text.as_bytes()),
-            StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
-        }
-    }
-
-    fn write_output(&mut self, bytes: &[u8]) {
-        if let Err(error) = self.stdout.write_all(bytes) {
-            self.output_loss.get_or_init(|| describe_loss(&error));
-        }
-    }
-
-    fn draw(&mut self, stage: StageProgress) {
-        let bar = self.bar.get_or_insert_with(|| {
-            let style = ProgressStyle::with_template("[{bar:15}] {wide_msg}");
-            let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-            ProgressBar::new(stage.total).with_style(style.progress_chars("=> "))
-        });
-        bar.set_length(stage.total);
-        bar.set_position(stage.ended);
-        bar.set_message(stage.text);
-    }
-
-    fn erase(&mut self) {
-        if let Some(bar) = self.bar.take() {
-            bar.finish_and_clear();
-        }
-    }
-
-    fn print_progress(&mut self, text: String) {
-        if self.printed.as_ref().is_none_or(|(last, at)| *last != text && at.elapsed() >= PROGRESS_INTERVAL) {
-            self.write(StdStream::Err, &format!("standin: {text}\n"));
-            self.printed = Some((text, Instant::now()));
-        }
     }
 }
 

@@ -25,12 +25,15 @@ use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
 use super::next_command::quoted;
 use super::plan::{self, KeptRun, RunIntent};
 use super::program::{
-    DeathWatch, JobProgram, OWNED_VARIABLES, SETTINGS_FILE, SUPERVISED_VARIABLE, cluster_variables,
+    DeathWatch, JobProgram, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE, SUPERVISED_VARIABLE,
+    cluster_variables,
 };
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
 use crate::screen::count;
 
+/// A suggested command names this many peers, so that it also works after a loss.
+const SUGGESTED_PEERS: usize = 3;
 /// A daemon that a process has started may keep its pipes open. After the exit, reading therefore ends when a pipe has
 /// been silent for this long, or after this many reads, which can empty the largest pipe.
 const DRAIN_LIMIT: (Duration, usize) = (Duration::from_secs(1), 32);
@@ -316,8 +319,22 @@ impl LocalLauncher {
         has_fixed_ports: bool,
         console: &Console,
     ) -> Result<Self, String> {
-        let (token_file, hint) =
-            program.save_token(token, &Vec::from_iter(slots.iter().map(|slot| slot.addresses[1])))?;
+        let token_file = program.save_token(token)?;
+        // The directory of `standin chaos` is not listed as a job.
+        let is_listed =
+            run_dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(RUN_DIR_PREFIX));
+        let job = if is_listed {
+            format!("--job {}", quoted(run_dir.as_ref()))
+        } else {
+            let peers =
+                Vec::from_iter(slots.iter().take(SUGGESTED_PEERS).map(|it| it.addresses[1].to_string()));
+            format!(
+                "--token-file {} --peer {}",
+                quoted(token_file.as_ref()),
+                quoted(peers.join(",").as_ref())
+            )
+        };
+        let hint = format!("to inspect the job: standin status {job}");
         let settings_file = program.dir().join("settings.toml");
         fs::write(&settings_file, SETTINGS_FILE)
             .map_err(|e| format!("cannot write {}: {e}", settings_file.display()))?;

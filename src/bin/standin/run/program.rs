@@ -37,8 +37,6 @@ pub const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
 /// Does not identify the job either, so that a job which gave up can resume with another limit.
 const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
 const DEFAULT_GIVE_UP_AFTER: &str = "30m";
-/// The suggested `standin status` names this many peers, so that it also works after a loss.
-const SUGGESTED_PEERS: usize = 3;
 /// The start of the name of a run's directory.
 pub const RUN_DIR_PREFIX: &str = "standin-run-";
 
@@ -425,15 +423,10 @@ impl JobProgram {
         WantedJob { intent, origin: self.origin(), ignores_arguments, omits_savepoints, redoes }
     }
 
-    /// Saves the token. Returns its file, and a notice that says how to use other commands with the job.
-    pub fn save_token(&self, token: &Token, peers: &[SocketAddr]) -> Result<(PathBuf, String), String> {
+    /// Saves the token, and returns its file.
+    pub fn save_token(&self, token: &Token) -> Result<PathBuf, String> {
         let path = self.dir().join("token");
-        token.save(&path).map_err(|e| e.to_string())?;
-        let peer = Vec::from_iter(peers.iter().take(SUGGESTED_PEERS).map(SocketAddr::to_string)).join(",");
-        let file = path.to_string_lossy();
-        let [file, peer] =
-            [&*file, &peer].map(|word| shlex::try_quote(word).unwrap_or_default().into_owned());
-        Ok((path, format!("to inspect the job: standin status --token-file {file} --peer {peer}")))
+        token.save(&path).map(|()| path).map_err(|e| e.to_string())
     }
 
     /// Like [`Self::identity`]. If that makes it one of the `held` programs, it uses the digests of release 0.1.2.

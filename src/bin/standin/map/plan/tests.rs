@@ -41,7 +41,7 @@ fn habits_from_gnu_parallel_cause_a_warning() {
         ("x {} > y", 1),
         ("x ::: a", 1),
         ("awk {print} a>b", 0),
-        ("x {2} {1}", 1),
+        ("x {2} {1}", 2),
         ("x o/{sample}.txt {}", 1),
         ("grep [0-9]{3} {}", 0),
     ] {
@@ -105,4 +105,44 @@ fn a_replacement_can_select_a_part_of_a_path_also_in_the_working_directory() {
     let inside = make().in_directory("{:dir}".as_ref()).unwrap();
     assert_eq!(inside.command_line(0), "cd d && make");
     assert!(inside.digest != make().digest && inside.command_digest != make().command_digest);
+}
+
+#[test]
+fn a_replacement_that_is_almost_right_causes_a_warning() {
+    let warnings = |template, each: &str| {
+        let each = vec![TaskParameter::parse(each).unwrap()];
+        CommandPlan::new(template, each, false, None, TaskLimits::default()).unwrap().warnings().join("\n")
+    };
+    let direct = |word: &str, each| warnings(CommandTemplate::direct(&["x".into(), word.into()]), each);
+    for word in ["{read_1/.}", "{read_1:name}", "{:ext}", r"ID:\t{Read_1} x", "{read-1}"] {
+        assert!(direct(word, "read_1=a").contains("is not replaced"), "{word}");
+    }
+    for word in ["print(f'{x:.2f}', '{:>5}')", "%{http_code}", r#"{"read_1": 1}"#, "${read_1}"] {
+        assert_eq!(direct(word, "read_1=a"), "", "{word}");
+    }
+    assert!(direct("{index}", "index_=ACGT").contains("is not the column, which is {index_}"));
+    for (script, warning) in [
+        ("x $1 {/.}", "take that part from \"$TASK_INPUT\""),
+        ("x $TASK_name", "uses TASK_name, which is not set"),
+        ("x ${TASK_NAEM}.bam", "uses TASK_NAEM, which is not set"),
+    ] {
+        assert!(warnings(CommandTemplate::shell(script.as_ref()), "name=a").contains(warning), "{script}");
+    }
+    let own_variables = "for TASK_I in $1; do x $TASK_I ${TASK_Y:-3}; done";
+    assert_eq!(warnings(CommandTemplate::shell(own_variables.as_ref()), "name=a"), "");
+}
+
+#[test]
+fn a_part_of_a_value_in_the_working_directory_does_not_tell_the_tasks_apart() {
+    for (command, dir, count) in [("wc", "{:dir}", 1), ("wc {:base}", "{:dir}", 0), ("make", "{}", 0)] {
+        let plan = plan(command, Some("d/a"), &[]).unwrap().in_directory(dir.as_ref()).unwrap();
+        assert_eq!(plan.warnings().len(), count, "{command}");
+    }
+}
+
+#[test]
+fn a_script_cannot_have_other_statuses_of_success() {
+    let limits = TaskLimits { ok_statuses: vec![1], ..TaskLimits::default() };
+    let plan = CommandPlan::new(CommandTemplate::shell("grep x; echo".as_ref()), vec![], false, None, limits);
+    assert!(plan.unwrap_err().starts_with("--ok-status would accept"));
 }

@@ -35,8 +35,11 @@ impl CrashHistory {
         self.last = crash;
     }
 
-    pub(super) fn has_any(&self) -> bool {
-        self.last.is_some()
+    /// An error of the program is no loss of a machine.
+    pub(super) fn has_loss(&self) -> bool {
+        self.last
+            .as_ref()
+            .is_some_and(|(exit, _)| !matches!(exit, ProcessExit::Errored(_) | ProcessExit::Disagreed))
     }
 
     fn repeated_error(&self) -> Option<&(ProcessExit, String)> {

@@ -58,7 +58,7 @@ impl JobSupervisor {
         let lost = self
             .slots
             .iter()
-            .filter(|slot| slot.crashes.has_any() || (slot.last_exit.is_none() && !was_cut_short));
+            .filter(|slot| slot.crashes.has_loss() || (slot.last_exit.is_none() && !was_cut_short));
         RunSummary { outcome, lost: lost.map(|slot| slot.label.clone()).collect(), advice }
     }
 }

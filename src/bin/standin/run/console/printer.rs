@@ -1,0 +1,151 @@
+//! The thread that writes what a run prints, and draws its progress bar.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::FileTypeExt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::repeats::{ErrorSource, RepeatFilter};
+use super::{PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
+use crate::reporter::Reporter;
+
+/// Without a terminal, the progress is printed at most this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct Printer {
+    stdout: File,
+    bar: Option<ProgressBar>,
+    /// The last progress that was printed as a line, and when.
+    printed: Option<(String, Instant)>,
+    repeats: RepeatFilter,
+    reporter: Reporter,
+    output_loss: Arc<OnceLock<String>>,
+}
+
+impl Printer {
+    pub(super) fn new(is_verbose: bool, output_loss: Arc<OnceLock<String>>) -> io::Result<Self> {
+        let (repeats, reporter) = (RepeatFilter::default(), Reporter::new(is_verbose));
+        Ok(Self { stdout: stdout_file()?, bar: None, printed: None, repeats, reporter, output_loss })
+    }
+
+    pub(super) fn serve(mut self, mut requests: mpsc::Receiver<PrintRequest>) {
+        let is_terminal = !ProgressDrawTarget::stderr().is_hidden();
+        let (shares_terminal, mut is_within_line) = (io::stdout().is_terminal(), false);
+        // A program such as `tee` may copy the output to the terminal.
+        let is_piped = self.stdout.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        while let Some(request) = requests.blocking_recv() {
+            match request {
+                PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
+                PrintRequest::Notice(text) => {
+                    let text = self.reporter.notice(&text, Instant::now());
+                    self.write_errors(|_| text);
+                }
+                PrintRequest::OwnLog(line, _printed) => {
+                    let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
+                    self.write_errors(|_| text);
+                }
+                PrintRequest::Facts(facts) => self.reporter.observe(facts),
+                PrintRequest::Summary(summary, reason) => {
+                    self.erase();
+                    reason.inspect(|why| self.reporter.note_failure(why));
+                    let text = self.reporter.summarize(summary);
+                    self.write_errors(|repeats| repeats.take_due(None) + &text);
+                }
+                PrintRequest::Errors(source, text, _permit) => self.report_errors(source, &text),
+                PrintRequest::Exited { source, is_error } => {
+                    self.write_errors(|repeats| repeats.end(source, is_error))
+                }
+                PrintRequest::Tick => self.write_errors(|repeats| repeats.take_due(Some(Instant::now()))),
+                PrintRequest::Output(bytes, _permit) => {
+                    if shares_terminal || is_piped {
+                        self.erase();
+                        is_within_line = shares_terminal && !bytes.ends_with(b"\n");
+                    }
+                    // Nothing follows a loss, so that the output has no gap.
+                    if self.output_loss.get().is_none() {
+                        self.write_output(&bytes);
+                    }
+                }
+                PrintRequest::Progress(Some(_)) if is_within_line => {}
+                PrintRequest::Progress(Some(stage)) if is_terminal => self.draw(&stage),
+                PrintRequest::Progress(Some(stage)) => self.print_progress(&stage.text),
+                PrintRequest::Progress(None) => self.erase(),
+                PrintRequest::Flush(done) => {
+                    self.erase();
+                    self.write_errors(|repeats| repeats.take_due(None));
+                    let _ = done.send(());
+                }
+            }
+        }
+    }
+
+    fn report_errors(&mut self, source: ErrorSource, text: &str) {
+        let (mut shown, now) = (String::new(), Instant::now());
+        for line in text.split_inclusive('\n') {
+            let (label, line) = line.split_at_checked(source.prefix_bytes).unwrap_or(("", line));
+            shown += &match self.reporter.log_line(label, line, now) {
+                Some(event) => event,
+                None => self.repeats.push(source, &self.reporter.program_line(label, line), now),
+            };
+        }
+        self.write_errors(|_| shown);
+    }
+
+    fn write_errors(&mut self, take: impl FnOnce(&mut RepeatFilter) -> String) {
+        let text = take(&mut self.repeats);
+        if !text.is_empty() {
+            self.write_above_bar(StdStream::Err, &text);
+        }
+    }
+
+    fn write_above_bar(&mut self, stream: StdStream, text: &str) {
+        match self.bar.clone() {
+            Some(bar) => bar.suspend(|| self.write(stream, text)),
+            None => self.write(stream, text),
+        }
+    }
+
+    fn write(&mut self, stream: StdStream, text: &str) {
+        match stream {
+            // Later lines are still written after a loss, because they may be a log that the user follows.
+            StdStream::Out => self.write_output(text.as_bytes()),
+            StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
+        }
+    }
+
+    fn write_output(&mut self, bytes: &[u8]) {
+        if let Err(error) = self.stdout.write_all(bytes) {
+            self.output_loss.get_or_init(|| describe_loss(&error));
+        }
+    }
+
+    fn draw(&mut self, stage: &StageProgress) {
+        let bar = self.bar.get_or_insert_with(|| {
+            let style = ProgressStyle::with_template("[{bar:15}] {wide_msg}");
+            let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+            ProgressBar::new(stage.total).with_style(style.progress_chars("=> "))
+        });
+        bar.set_length(stage.total);
+        bar.set_position(stage.ended);
+        bar.set_message(self.reporter.with_host_names(&stage.text));
+    }
+
+    fn erase(&mut self) {
+        if let Some(bar) = self.bar.take() {
+            bar.finish_and_clear();
+        }
+    }
+
+    fn print_progress(&mut self, text: &str) {
+        let text = self.reporter.with_host_names(text);
+        if self.printed.as_ref().is_none_or(|(last, at)| *last != text && at.elapsed() >= PROGRESS_INTERVAL) {
+            self.write(StdStream::Err, &format!("standin: {text}\n"));
+            self.printed = Some((text, Instant::now()));
+        }
+    }
+}
