@@ -154,7 +154,7 @@ def test_a_plain_run_keeps_its_work_and_recomputes_what_other_code_or_files_have
 
     def interrupt(expected: str, runs: list[str], *says: str, **variables: str) -> None:
         script = site.python("-u", "job.py", **variables)
-        wait_until("the results are printed", lambda: script.out)
+        wait_until("the results are printed", lambda: script.out.endswith("\n"))
         script.signal_group(signal.SIGINT)
         assert (script.exits(130, *says), take_runs(site)) == (f"{expected} None\n", runs)
 
