@@ -16,9 +16,13 @@ _MAX_WORK = 10_000
 _LIBRARIES = ("pandas", "scipy", "sklearn")
 
 
+def is_library_type(value: object, module: str, type_name: str) -> bool:
+    """Whether the value is an instance of this type of a library. It does not import the library."""
+    return issubclass(type(value), getattr(sys.modules.get(module), type_name, ()))
+
+
 def is_numpy(value: object, type_name: str) -> bool:
-    """Whether the value is an instance of this NumPy type. It does not import NumPy."""
-    return issubclass(type(value), getattr(sys.modules.get("numpy"), type_name, ()))
+    return is_library_type(value, "numpy", type_name)
 
 
 def is_plain_array(value: Any) -> bool:

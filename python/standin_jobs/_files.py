@@ -4,18 +4,15 @@ import contextlib
 import gc
 import itertools
 import os
-import sys
 from collections.abc import Iterator
 from typing import Any
+
+from ._arrays import is_library_type, is_numpy
 
 #: The search ends after this many values in a row that name no file, because it is repeated for every task.
 _MAX_MISSES = 100
 _MAX_PATH_LENGTH = 4096
 _END = object()
-
-
-def _is_a(value: object, module: str, name: str) -> bool:
-    return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
 def _has_text(dtype: Any) -> bool:
@@ -27,11 +24,11 @@ def _members(value: Any) -> Iterator[object]:
         return itertools.chain.from_iterable(dict.items(value))
     if isinstance(value, (tuple, list, set, frozenset)):
         return iter(value)
-    if _is_a(value, "numpy", "ndarray"):
+    if is_numpy(value, "ndarray"):
         return iter(value.flat if _has_text(value.dtype) else ())
-    if _is_a(value, "pandas", "Series") or _is_a(value, "pandas", "Index"):
+    if is_library_type(value, "pandas", "Series") or is_library_type(value, "pandas", "Index"):
         return iter(value if _has_text(value.dtype) else ())
-    if _is_a(value, "pandas", "DataFrame"):
+    if is_library_type(value, "pandas", "DataFrame"):
         columns = [at for at, dtype in enumerate(value.dtypes) if _has_text(dtype)][:_MAX_MISSES]
         return itertools.chain.from_iterable(zip(*(value.iloc[:, at] for at in columns), strict=True))
     if callable(value):
