@@ -80,6 +80,8 @@ variants! {
         SecondResultLogged,
         StaleErrorCounted,
         ReleaseCountsAsError,
+        RepairsUnranked,
+        NeededCopyTrimmed,
         OutdatedFailureAccepted,
         ConcurrentStagesUnordered,
         BlockerNeverReported,

@@ -107,7 +107,13 @@ impl State {
             Command::Stop { actor, life, by } => self.stop(actor, *life, *by, changes),
             Command::OpenSession { by, nonce, resume } => self.open_session(at, *by, *nonce, *resume),
             Command::CloseSessions { sessions } => self.close_sessions(sessions, changes),
-            Command::AddHolders { items, repair } => self.add_holders(at, items, *repair, changes),
+            Command::AddHolders { items, repair } => {
+                self.check_no_trim_since(0).and_then(|()| self.add_holders(at, items, *repair, changes))
+            }
+            Command::AddHoldersAfterTrim { items, repair, trimmed_at } => self
+                .check_no_trim_since(*trimmed_at)
+                .and_then(|()| self.add_holders(at, items, *repair, changes)),
+            Command::TrimCopies { items } => Ok(self.trim_copies(at, items, voters, changes)),
             Command::DropHolders { items } => self.drop_holders(items, 0, changes),
             Command::DropSpareHolders { items } => self.drop_holders(items, 1, changes),
             Command::Raise { to } => {

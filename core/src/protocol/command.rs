@@ -92,6 +92,10 @@ pub enum Command {
     ScaleLease { doublings: u8, term: u64 },
     /// Records which processes are much slower than most. It has no effect in another term.
     MarkOutliers { processes: BTreeSet<Incarnation>, term: u64 },
+    /// Removes those of these copies of values that are still surplus.
+    TrimCopies { items: Vec<HeldCopy> },
+    /// Replaces `AddHolders` once copies have been trimmed. Both are refused after a trim that they do not know.
+    AddHoldersAfterTrim { items: Vec<HeldCopy>, repair: bool, trimmed_at: u64 },
 }
 
 /// What a member's departure is for.
@@ -124,7 +128,10 @@ impl fmt::Display for Command {
             Command::CloseSessions { sessions } => write!(f, "close {} sessions", sessions.len()),
             Command::ResumeSession { by, session, .. } => write!(f, "resume session {session} at {by}"),
             Command::EndSessions { sessions } => write!(f, "end {} sessions", sessions.len()),
-            Command::AddHolders { items, .. } => write!(f, "add {} holders", items.len()),
+            Command::AddHolders { items, .. } | Command::AddHoldersAfterTrim { items, .. } => {
+                write!(f, "add {} holders", items.len())
+            }
+            Command::TrimCopies { items } => write!(f, "trim {} copies", items.len()),
             Command::DropHolders { items } => write!(f, "drop {} holders", items.len()),
             Command::Raise { to } => write!(f, "raise to {to:?}"),
             Command::Forget { nodes, .. } => write!(f, "forget {} nodes", nodes.len()),
@@ -157,7 +164,8 @@ impl Command {
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } | C::ScaleLease { .. } => false,
-            C::MarkOutliers { .. } => false,
+            C::MarkOutliers { .. } | C::TrimCopies { .. } => false,
+            C::AddHoldersAfterTrim { .. } => true,
             C::EndSavepoint { outcome, .. } => outcome.is_ok(),
             C::Found { .. } | C::Admit(_) | C::MarkDown { .. } | C::MarkUp { .. } | C::Leave { .. } => true,
             C::TakeOver { .. } | C::HandOver { .. } | C::AddHolders { .. } | C::DropHolders { .. } => true,
@@ -180,7 +188,7 @@ impl Command {
             C::ResumeSession { .. } | C::EndSessions { .. } | C::HandOver { .. } => false,
             C::AddHolders { .. } | C::DropHolders { .. } | C::Drain { .. } => false,
             C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
-            C::MarkOutliers { .. } => false,
+            C::MarkOutliers { .. } | C::TrimCopies { .. } | C::AddHoldersAfterTrim { .. } => false,
             C::Decline { .. } | C::Assign { .. } | C::FinalizeProgram { .. } => false,
             C::BeginSavepoint { .. } | C::CancelCreation { .. } | C::StopActivation { .. } => false,
             C::DeleteValues { .. } | C::SealValue { .. } => false,
@@ -194,7 +202,7 @@ impl Command {
         match self {
             C::Commit { .. } | C::AddHolders { .. } | C::DropHolders { .. } => false,
             C::DropSpareHolders { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } => false,
-            C::MarkOutliers { .. } => false,
+            C::MarkOutliers { .. } | C::TrimCopies { .. } | C::AddHoldersAfterTrim { .. } => false,
             C::OpenSession { .. } | C::CloseSessions { .. } => false,
             C::Raise { to } => *to == Level::LARGE_DATA,
             C::ResumeSession { .. } | C::EndSessions { .. } | C::FinalizeProgram { .. } => false,

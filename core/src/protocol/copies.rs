@@ -9,6 +9,7 @@ use crate::protocol::state::{Member, Standing, State};
 use crate::util::collections::{CollectMap, VecMap};
 
 /// The disks that copies can be on.
+#[derive(PartialEq, Eq)]
 pub struct Living {
     disks: BTreeSet<RaftId>,
     by_process: VecMap<Incarnation, RaftId>,
@@ -28,12 +29,20 @@ impl Living {
 
     /// Those of the members that are up, and of the `awaited` ones.
     pub fn including(state: &State, voters: &[BTreeSet<RaftId>], awaited: &[NodeId]) -> Self {
-        let counts = |node: &NodeId, m: &Member| m.standing == Standing::Up || awaited.contains(node);
+        Self::among(state, voters, |node, m| m.standing == Standing::Up || awaited.contains(node))
+    }
+
+    /// Those of the members that count.
+    pub fn among(
+        state: &State,
+        voters: &[BTreeSet<RaftId>],
+        counts: impl Fn(&NodeId, &Member) -> bool,
+    ) -> Self {
         let members = || state.members.iter().filter(|(node, m)| counts(node, m));
         Self {
             disks: members().map(|(_, m)| m.raft_id).collect(),
             by_process: members().map(|(_, m)| (m.incarnation, m.raft_id)).collect_map(),
-            rules: CopyRules::among(state, voters, counts),
+            rules: CopyRules::among(state, voters, &counts),
         }
     }
 

@@ -22,6 +22,7 @@
 //!   over. Copies are placed for planned voters too. A checkpoint with majority copies needs no second disk if its own
 //!   is the only voter, and is refused while more than half of the voters are down. The lease can be doubled, and
 //!   failover avoids the members that are marked as outliers. The state has the launcher's current run.
+//!   Surplus copies of values are trimmed. A restored cluster takes savepoints while it downloads its checkpoints.
 
 use serde::{Deserialize, Serialize};
 

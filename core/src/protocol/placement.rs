@@ -9,6 +9,8 @@ use std::cmp::Reverse;
 
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::protocol::constants::score;
+use crate::protocol::packed_entry::PackedEntry;
+use crate::protocol::state::Member;
 use crate::util::collections::{CollectMap, VecMap};
 
 /// A peer that may keep copies.
@@ -20,6 +22,51 @@ pub struct Candidate {
     pub raft_id: RaftId,
     /// Its `zone` label; empty if it has none. All peers without one share that zone.
     pub zone: String,
+}
+
+impl Candidate {
+    pub fn of((node, member): (&NodeId, &Member)) -> Self {
+        Self {
+            node: node.clone(),
+            raft_id: member.raft_id,
+            zone: member.zone().unwrap_or_default().to_owned(),
+        }
+    }
+}
+
+/// The bytes of values that each disk has received.
+#[derive(Debug, Clone, Default)]
+pub struct DiskLoads(VecMap<RaftId, u64>);
+
+impl DiskLoads {
+    pub fn of(&self, disk: RaftId) -> u64 {
+        self.0.get(&disk).copied().unwrap_or_default()
+    }
+
+    pub fn add(&mut self, disk: RaftId, bytes: u64) {
+        let load = self.0.entry(disk).or_default();
+        *load = load.saturating_add(bytes);
+    }
+
+    pub(super) fn subtract(&mut self, disk: RaftId, bytes: u64) {
+        self.0.insert(disk, self.of(disk).saturating_sub(bytes));
+    }
+
+    /// Counts the copies of an entry, if it is a value.
+    pub(super) fn add_value(&mut self, line: &PackedEntry<'_>) {
+        if let Some((_, checkpoint)) = line.is_value().then(|| line.checkpoint()).flatten() {
+            checkpoint.holders.iter().for_each(|disk| self.add(disk, checkpoint.length));
+        }
+    }
+
+    /// Keeps only these candidates. A new one starts level with the emptiest, or it would get every copy for a while.
+    pub fn limit_to(&mut self, candidates: &[Candidate]) {
+        self.0.retain(|disk, _| candidates.iter().any(|candidate| candidate.raft_id == *disk));
+        let least = self.0.values().copied().min().unwrap_or_default();
+        for candidate in candidates {
+            self.0.entry(candidate.raft_id).or_insert(least);
+        }
+    }
 }
 
 /// The candidates that should keep copies of the checkpoints of actors that `host` runs, best first: at
@@ -55,6 +102,12 @@ impl<'a> HolderRanking<'a> {
         ranked.sort_by_cached_key(|candidate| rank([seed], &candidate.node));
         let shares_zone = candidates.iter().find(|candidate| candidate.zone == own_zone);
         Self { ranked, copies_in: shares_zone.map(|candidate| (candidate.zone.as_str(), 1)).collect_map() }
+    }
+
+    /// Prefers the disks with the lowest loads. Zones still come first.
+    pub fn emptiest_first(mut self, loads: &DiskLoads) -> Self {
+        self.ranked.sort_by_key(|candidate| loads.of(candidate.raft_id));
+        self
     }
 
     /// Removes and returns the best of the candidates that meet a condition.

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::id::{Incarnation, RaftId};
+use crate::id::{ActorId, Incarnation, RaftId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{CommandRefused, Response};
+use crate::protocol::copies::Living;
 use crate::protocol::level::Level;
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::state::{Standing, State};
@@ -38,7 +39,7 @@ extension! {
         pub newest: Option<TakenSavepoint>,
         /// The entry that ended the last attempt, and the reason, if that attempt failed.
         pub failure: Option<(u64, String)>,
-        /// The name of the savepoint that `STORE` stands for, until a newer one is taken.
+        /// The name of the savepoint that `STORE` stands for, until a newer one is taken after its download.
         pub origin: Option<String>,
         /// The log index at which this generation began. Processes up to this incarnation belong to earlier ones.
         pub restored_at: u64,
@@ -96,7 +97,9 @@ impl SavepointCut {
             match self.uploader(&line) {
                 Some(process) => drop(all.insert(process)),
                 None if holders.any(|disk| disk == STORE) => {
-                    return Err(format!("{} {NOT_DOWNLOADED}", line.id()));
+                    if !self.state.saves_before_download() {
+                        return Err(format!("{} {NOT_DOWNLOADED}", line.id()));
+                    }
                 }
                 None if copies == 0 || self.omits(&line) => {}
                 None if line.lost() => {
@@ -106,6 +109,14 @@ impl SavepointCut {
             }
         }
         Ok(all)
+    }
+
+    /// The checkpoints that no member can upload, because they have yet to be downloaded.
+    pub fn undownloaded(&self) -> impl Iterator<Item = (ActorId, [u8; 32])> {
+        let waiting = self.state.actors.on_disk_after(None, STORE).filter(|line| {
+            !line.stopping() && line.copies().1.any(|disk| disk == STORE) && self.uploader(line).is_none()
+        });
+        waiting.filter_map(|line| Some((line.id(), line.checkpoint()?.1.digest)))
     }
 
     /// The number of lost values that the savepoint lacks. A job can compute them again, but an operator cannot stop
@@ -171,6 +182,24 @@ impl State {
         self.extension.level >= Level::LARGE_DATA
     }
 
+    /// Whether a savepoint may share the parts of checkpoints that no member has downloaded yet.
+    fn saves_before_download(&self) -> bool {
+        self.extension.level >= Level::MAJORITIES
+    }
+
+    /// Whether the savepoint from which the cluster was restored takes the place of missing copies.
+    fn needs_origin(&self) -> bool {
+        let living = Living::of(self);
+        let is_needed = |line: PackedEntry<'_>| {
+            let (_, mut holders) = line.copies();
+            (!living.have_one(holders.clone()) || !living.are_enough(&line))
+                && holders.any(|disk| disk == STORE)
+        };
+        self.extension.savepoints.origin.is_some()
+            && self.saves_before_download()
+            && self.actors.on_disk_after(None, STORE).any(is_needed)
+    }
+
     /// Whether a process with these labels would run without the fence that this cluster relies on.
     pub fn lacks_fence(&self, labels: &BTreeMap<String, String>) -> bool {
         let required = self.extension.savepoints.required.as_ref();
@@ -222,13 +251,14 @@ impl State {
         if term != at.term {
             return Err(CommandRefused::OtherTerm);
         }
+        let needs_origin = outcome.is_ok() && self.needs_origin();
         let savepoints = &mut self.extension.savepoints;
         match outcome {
             Ok(taken) => {
                 (savepoints.newest, savepoints.failure) = (Some(taken.clone()), None);
                 // Watchers of lost actors must look again.
                 changes.members |= !taken.is_complete;
-                if savepoints.origin.take_if(|origin| *origin != taken.name).is_some() {
+                if savepoints.origin.take_if(|origin| *origin != taken.name && !needs_origin).is_some() {
                     self.strike(STORE, changes);
                 }
             }

@@ -62,6 +62,8 @@ extension! {
         pub outliers: BTreeSet<Incarnation>,
         /// From level 8 on: the highest run of `standin run` that a process has declared.
         pub launch: Option<Launch>,
+        /// From level 8 on: the log index at which surplus copies were last removed.
+        pub trimmed_at: u64,
     }
 }
 

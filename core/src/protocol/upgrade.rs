@@ -101,6 +101,7 @@ impl Command {
             C::CancelCreation { .. } | C::StopActivation { .. } | C::DropSpareHolders { .. } => {
                 Some(Level::PRECONDITIONS)
             }
+            C::TrimCopies { .. } | C::AddHoldersAfterTrim { .. } => Some(Level::MAJORITIES),
             C::DeleteValues { .. } | C::SealValue { .. } => Some(Level::LARGE_DATA),
             C::Depart { .. } | C::PlanVoters { .. } | C::ScaleLease { .. } | C::MarkOutliers { .. } => {
                 Some(Level::MAJORITIES)

@@ -201,8 +201,13 @@ impl PartSelection {
     }
 
     /// Selects the parts of which at least half is needed, and returns the checkpoints that they provide. Those in
-    /// emptier parts are uploaded again, so that the store holds at most twice the bytes that are needed.
-    pub(crate) fn select_reusable(&mut self, needed: &NeededCheckpoints) -> HashSet<[u8; 32]> {
+    /// emptier parts are uploaded again, so that the store holds at most twice the bytes that are needed. A part is
+    /// selected regardless of that if it has a checkpoint that is `undownloaded`, because no peer could upload it.
+    pub(crate) fn select_reusable(
+        &mut self,
+        needed: &NeededCheckpoints,
+        undownloaded: impl Fn(&[u8; 32]) -> bool,
+    ) -> HashSet<[u8; 32]> {
         let (mut provided, mut chosen) = (HashSet::new(), vec![]);
         for (address, (part, is_listed)) in self.available.iter().rev() {
             let is_new = |entry: &&IndexEntry| {
@@ -211,7 +216,8 @@ impl PartSelection {
             let live = Vec::from_iter(part.entries.iter().filter(is_new));
             let bytes = live.iter().fold(0, |bytes, entry| entry.length.saturating_add(bytes));
             if bytes > 0
-                && bytes >= part.shared.part.trailer.offset / 2
+                && (bytes >= part.shared.part.trailer.offset / 2
+                    || live.iter().any(|it| undownloaded(&it.digest)))
                 && (*is_listed || needed.may_reuse(part))
             {
                 provided.extend(live.into_iter().map(|entry| entry.digest));

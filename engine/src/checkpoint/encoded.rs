@@ -12,7 +12,9 @@ use crate::checkpoint::boundaries::{self, Successors};
 use crate::checkpoint::chunk::{Chunk, pack};
 use crate::checkpoint::content::Content;
 use crate::checkpoint::manifest::{self, Manifest};
-use crate::limits::{CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PARALLEL_CUTS};
+use crate::limits::{
+    CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PACKED_VALUE_BYTES, PARALLEL_CUTS,
+};
 use crate::store::ChunkDigest;
 use crate::task::run_blocking;
 use crate::util::rope::Segment;
@@ -34,6 +36,16 @@ impl Cutting {
     /// little else.
     pub(crate) fn small(from: usize) -> Self {
         Self { from, chunk: (256, 1024, 4096), part: 16 << 10, ..Self::default() }
+    }
+
+    /// A value is cut early, because chunks are read by range and return their space when they are deleted. Small
+    /// chunks keep a small change to a value that `has_versions` small, for as long as its manifest is short.
+    pub(super) fn for_value(self, length: usize, has_versions: bool) -> Self {
+        const FINE_CHUNK_BYTES: (usize, usize, usize) = (2 << 10, 4 << 10, 16 << 10);
+        const FINE_BELOW_BYTES: usize = 2 << 20;
+        let is_fine = has_versions && length < FINE_BELOW_BYTES;
+        let chunk = if is_fine { self.chunk.min(FINE_CHUNK_BYTES) } else { self.chunk };
+        Self { from: self.from.min(PACKED_VALUE_BYTES), chunk, ..self }
     }
 }
 

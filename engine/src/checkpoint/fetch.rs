@@ -22,6 +22,7 @@ use crate::checkpoint::manifest::{Manifest, is_copy};
 use crate::checkpoint::records::ArchivedCopy;
 use crate::checkpoint::replicate::CopyBatch;
 use crate::checkpoint::space::is_no_space;
+use crate::checkpoint::stripes::MAX_STRIPED_HOLDERS;
 use crate::checkpoint::{Checkpoints, other, write_deadline};
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{MAX_PARALLEL_RESTORES, MAX_SHORT_COPY_BYTES, SAVE_DEADLINE, SHORT_RESTORES};
@@ -29,7 +30,7 @@ use crate::protocol::command::{Checkpoint, Command, HeldCopy};
 use crate::protocol::savepoint::STORE;
 use crate::protocol::state::State;
 use crate::store::CopyKey;
-use crate::transport::{FramedRecv, RequestError};
+use crate::transport::{FramedRecv, FramedSend, RequestError};
 use crate::util::lock::lock;
 use crate::util::transfer_time::transfer_time;
 use crate::wire::{CopyHead, Rare, StreamHeader, decode};
@@ -56,8 +57,8 @@ fn local_failure(error: io::Error) -> FetchError {
 }
 
 /// A copy on its way: what is known of it, and which chunks are still to come.
-struct Fetch<S> {
-    key: CopyKey,
+pub(super) struct Fetch<S> {
+    pub(super) key: CopyKey,
     /// Whether it is worth asking for all of it at once.
     is_short: bool,
     found: Option<FoundCopy>,
@@ -66,10 +67,10 @@ struct Fetch<S> {
     sink: S,
 }
 
-struct FoundCopy {
+pub(super) struct FoundCopy {
     bytes: Bytes,
     manifest: Manifest,
-    chunks: Vec<Chunk>,
+    pub(super) chunks: Vec<Chunk>,
     wanted: ChunkIndexes,
 }
 
@@ -81,7 +82,7 @@ impl<S: Sink> Fetch<S> {
     }
 
     /// A holder has shown its manifest, which is the right one.
-    async fn begin(&mut self, bytes: Bytes) -> io::Result<&mut FoundCopy> {
+    pub(super) async fn begin(&mut self, bytes: Bytes) -> io::Result<&mut FoundCopy> {
         if self.found.is_none() {
             let manifest =
                 Manifest::read(&bytes).map_err(|why| io::Error::new(io::ErrorKind::Unsupported, why))?;
@@ -92,14 +93,14 @@ impl<S: Sink> Fetch<S> {
         self.found.as_mut().ok_or_else(|| other("no copy was found"))
     }
 
-    async fn put(&mut self, at: usize, checked: Checked) -> io::Result<()> {
+    pub(super) async fn put(&mut self, at: usize, checked: Checked) -> io::Result<()> {
         let Some(found) = &mut self.found else { return Ok(()) };
         found.wanted.remove(&at);
         self.sink.put(at, &found.chunks[at], checked).await
     }
 
     /// What is still to come, each with its place.
-    fn wanted(&self) -> Vec<(usize, Chunk)> {
+    pub(super) fn wanted(&self) -> Vec<(usize, Chunk)> {
         let found = self.found.iter();
         found.flat_map(|found| found.wanted.iter().map(|at| (*at, found.chunks[*at]))).collect()
     }
@@ -143,16 +144,25 @@ impl Checkpoints {
         epoch: Epoch,
         checkpoint: &Checkpoint,
     ) -> Result<Content, FetchError> {
+        self.fetch_with_manifest(actor, epoch, checkpoint).await.map(|(content, ..)| content)
+    }
+
+    pub(super) async fn fetch_with_manifest(
+        self: &Arc<Self>,
+        actor: &ActorId,
+        epoch: Epoch,
+        checkpoint: &Checkpoint,
+    ) -> Result<(Content, Bytes, Manifest), FetchError> {
         let mut fetch = Fetch::new(actor, epoch, checkpoint, Assembly::default());
         let without = self.fetch(&mut fetch, checkpoint).await?;
         let FoundCopy { bytes, manifest, .. } = fetch.found.ok_or(FetchError::Gone)?;
         let content = fetch.sink.finish(&manifest);
         if !without.is_empty() {
-            let copy = EncodedCheckpoint::again(bytes, &manifest, &content);
+            let copy = EncodedCheckpoint::again(bytes.clone(), &manifest, &content);
             let (this, key) = (self.clone(), fetch.key);
             self.spawn(async move { this.mend(key, copy, without).await });
         }
-        Ok(content)
+        Ok((content, bytes, manifest))
     }
 
     /// Gets a committed checkpoint onto this disk, all but its manifest, which is returned. Its chunks are durable,
@@ -224,10 +234,19 @@ impl Checkpoints {
         let mut unreachable = None;
         let mut without = BTreeSet::new();
         let mut turns = VecDeque::from(self.in_turn(checkpoint, own));
+        let is_up = |disk: &RaftId| self.state(|s| is_away(s, *disk)) == Some(false);
+        let striped = Vec::from_iter(turns.iter().copied().filter(is_up).take(MAX_STRIPED_HOLDERS));
+        if checkpoint.length >= self.settings.cutting.part as u64
+            && striped.len() > 1
+            && turns.front().copied() != own
+            && let Some(fastest) = self.read_striped(&striped, fetch).await.map_err(local_failure)?
+        {
+            turns.retain(|disk| *disk != fastest);
+            turns.push_front(fastest);
+        }
         // A slow holder is left once for the next one. The chunks that it has sent are kept.
         let mut may_switch = !fetch.is_short;
         while let Some(disk) = turns.pop_front() {
-            let is_up = |next: &RaftId| self.state(|s| is_away(s, *next)) == Some(false);
             let has_alternative = may_switch && Some(disk) != own && turns.front().is_some_and(is_up);
             fetch.switch_at = has_alternative.then(|| Instant::now() + write_deadline(checkpoint.length));
             let copy = match Some(disk) == own {
@@ -399,6 +418,27 @@ impl Checkpoints {
         Ok((!frame.is_empty() && is_copy(&frame, key)).then(|| Bytes::copy_from_slice(&frame)))
     }
 
+    /// Opens a stream to a holder, and receives its manifest if it has a valid one.
+    pub(super) async fn open_copy(
+        &self,
+        disk: RaftId,
+        key: &CopyKey,
+        within: Duration,
+    ) -> io::Result<Option<(FramedSend, FramedRecv, Bytes)>> {
+        let header = StreamHeader::GetCopy(key.clone());
+        let stream = self.cluster.open_stream(disk, header, within).await.map_err(other)?;
+        let (send, mut recv) = stream.split();
+        let frame = recv.recv().await.map_err(other)?.ok_or_else(|| other("no answer"))?;
+        if frame.is_empty() {
+            return Ok(None);
+        }
+        let head: CopyHead = decode(&frame).map_err(other)?;
+        if head.key != *key {
+            return Err(other("received a different copy than was requested"));
+        }
+        Ok(receive_manifest(&mut recv, key).await?.map(|manifest| (send, recv, manifest)))
+    }
+
     /// The same by a stream, which is to be open within a while.
     async fn read_stream<S: Sink>(
         &self,
@@ -406,18 +446,8 @@ impl Checkpoints {
         fetch: &mut Fetch<S>,
         within: Duration,
     ) -> io::Result<()> {
-        let header = StreamHeader::GetCopy(fetch.key.clone());
-        let stream = self.cluster.open_stream(disk, header, within).await.map_err(other)?;
-        let (mut send, mut recv) = stream.split();
-        let frame = recv.recv().await.map_err(other)?.ok_or_else(|| other("no answer"))?;
-        if frame.is_empty() {
-            return Ok(());
-        }
-        let head: CopyHead = decode(&frame).map_err(other)?;
-        if head.key != fetch.key {
-            return Err(other("received a different copy than was requested"));
-        }
-        let Some(manifest) = receive_manifest(&mut recv, &head.key).await? else { return Ok(()) };
+        let opened = self.open_copy(disk, &fetch.key, within).await?;
+        let Some((mut send, mut recv, manifest)) = opened else { return Ok(()) };
         let found = fetch.begin(manifest).await?;
         if found.wanted.is_empty() {
             return Ok(());

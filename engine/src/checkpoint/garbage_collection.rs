@@ -11,6 +11,7 @@ use crate::id::{ActorId, RaftId};
 use crate::limits::{COLLECT_INTERVAL, MAX_BATCH_ITEMS, SAVES_PER_LOOK};
 use crate::protocol::command::Checkpoint;
 use crate::protocol::state::ActorRecord;
+use crate::protocol::values::VALUE_KIND;
 use crate::raft::Saves;
 use crate::store::{ChunkDigest, CopyKey, Store};
 use crate::task::run_blocking;
@@ -58,6 +59,7 @@ impl Checkpoints {
         self.chunk_pins.found(actors.iter().cloned());
         tell(self.collect_all_dead().await);
         self.sweep(actors).await;
+        self.reclaim_space().await;
         while self.cluster.pause(COLLECT_INTERVAL).await {
             if let Some(buffer) = self.spare_buffer.take_expired() {
                 drop(run_blocking(move || drop(buffer)).await);
@@ -72,8 +74,17 @@ impl Checkpoints {
             } else {
                 tell(self.collect_all_dead().await);
             }
+            let has_values = touched.iter().any(|actor| actor.kind() == VALUE_KIND);
             self.sweep(touched).await;
+            if has_values {
+                self.reclaim_space().await;
+            }
         }
+    }
+
+    async fn reclaim_space(&self) {
+        let store = self.store.clone();
+        tell(run_blocking(move || store.reclaim_space()).await.flatten());
     }
 
     /// Actors have changed: not all that is here of them may be needed.
@@ -121,6 +132,7 @@ impl Checkpoints {
     }
 
     fn collect_some_dead(&self, actors: &[&ActorId]) -> io::Result<()> {
+        self.forget_reports(actors);
         self.collect_dead(self.store.copies_of(Some(actors))?)
     }
 
@@ -142,20 +154,22 @@ impl Checkpoints {
     fn collect_dead(&self, keys: Vec<CopyKey>) -> io::Result<()> {
         let Some(applied) = self.cluster.applied() else { return Ok(()) };
         let disk = self.cluster.admission().map(|place| place.raft_id);
-        let mut dead = vec![];
+        let (mut dead, mut unlisted) = (vec![], vec![]);
         applied.read_at(|s, index, _| {
             let mut superseded = lock(&self.superseded);
             for key in keys {
                 let line = s.actors.get(&key.actor);
                 if is_live(&key, line.as_ref(), index) {
-                    superseded.found(&key, is_confirmed(&key, line.as_ref(), disk));
+                    let is_listed = is_confirmed(&key, line.as_ref(), disk);
+                    superseded.found(&key, is_listed);
+                    unlisted.extend((!is_listed && line.is_some_and(|line| line.is_value())).then_some(key));
                 } else {
                     superseded.forget(&key);
                     dead.push(key);
                 }
             }
         });
-        self.delete_unpinned(dead)
+        self.delete_unpinned(dead).and(self.delete_surplus(unlisted))
     }
 
     /// Removes chunks that no copy names.

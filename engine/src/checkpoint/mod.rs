@@ -3,7 +3,8 @@
 //! The bytes never enter the Raft log. One checkpoint's way: an actor's loop hands over its state
 //! (`save`), it is encoded (`encoded`), stored on this disk (`local_copies`) and on others (`replicate`; `holder` is
 //! their end), and one committed entry per flush makes the batch count. Back: `fetch` takes the nearest valid copy.
-//! `repair` makes lost copies again, `garbage_collection` removes those that nothing can name any more.
+//! `repair` makes lost copies again, `surplus` deletes those beyond the number that a value needs, and
+//! `garbage_collection` removes those that nothing can name any more.
 //! `scrub` finds and repairs corrupt copies before they are needed. `space` tracks full disks.
 //! `value_reads` serves ranges of a job's values, which are checkpoints that no actor loads.
 //!
@@ -29,17 +30,21 @@ mod garbage_collection;
 #[cfg(test)]
 pub(crate) mod golden;
 mod holder;
+mod incoming;
 mod local_copies;
 mod manifest;
 mod records;
 mod repair;
+mod repair_orders;
 mod replicate;
 mod salvage;
 mod save;
 mod scrub;
 mod space;
 mod spare_buffer;
+mod stripes;
 mod superseded;
+mod surplus;
 mod targets;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
@@ -49,7 +54,7 @@ mod value_reads;
 use futures_util::FutureExt;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, mpsc};
@@ -70,16 +75,20 @@ pub(crate) use value_reads::RAW_VALUE;
 
 use crate::id::{ActorId, NodeId, RaftId};
 use crate::limits::{PARALLEL_LARGE_SAVES, SAVE_DEADLINE, SLOWEST_COPY_BYTES_PER_SECOND};
+use crate::protocol::placement::DiskLoads;
 use crate::protocol::state::State;
 use crate::store::Store;
 use crate::util::collections::VecMap;
 use crate::util::transfer_time::transfer_time;
 use archive::ArchivedCopies;
 use chunk_pins::ChunkPins;
+use incoming::IncomingCopies;
+use repair::Repairs;
 pub(crate) use save::SaveOrder;
 use space::SpaceTracker;
 use spare_buffer::SpareBuffer;
 use superseded::SupersededCopies;
+use surplus::ReportedCopies;
 use value_cache::{RecentReaders, ValueCache};
 
 /// The checkpoints of one peer's actors, and the copies that its disk holds for others.
@@ -100,9 +109,11 @@ pub(crate) struct Checkpoints {
     silent_holders: Mutex<BTreeSet<RaftId>>,
     /// When a short copy last arrived, for each disk that has sent one recently.
     short_copy_arrivals: Mutex<VecMap<RaftId, Instant>>,
-    /// On the leader: the disk of each repair order that continues in the background.
-    slow_repairs: Mutex<Vec<RaftId>>,
-    restored_copies: AtomicU64,
+    repairs: Repairs,
+    incoming: Arc<IncomingCopies>,
+    reported: Mutex<ReportedCopies>,
+    /// The new values that this process has sent to each disk.
+    sent_values: Mutex<DiskLoads>,
     /// Which copies on this disk nothing can name any more.
     superseded: Mutex<SupersededCopies>,
     /// Actors of which older copies, or chunks that no copy names, may be on this disk.
@@ -126,8 +137,6 @@ pub(crate) struct CheckpointSettings {
     pub(crate) store_timeout: Duration,
     /// How long to wait before the log is told again of copies that it does not know, or asked again who is away.
     pub(crate) retry_pause: Duration,
-    /// Whether each new value of a job gets its own choice of holders.
-    pub(crate) spreads_values: bool,
 }
 
 impl Checkpoints {
@@ -149,8 +158,10 @@ impl Checkpoints {
             fetches: AtomicUsize::new(0),
             silent_holders: Mutex::default(),
             short_copy_arrivals: Mutex::default(),
-            slow_repairs: Mutex::default(),
-            restored_copies: AtomicU64::default(),
+            repairs: Repairs::default(),
+            incoming: Arc::default(),
+            reported: Mutex::default(),
+            sent_values: Mutex::default(),
             superseded: Mutex::default(),
             collectable: Mutex::default(),
             archived: ArchivedCopies::default(),

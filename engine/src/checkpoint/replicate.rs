@@ -230,21 +230,12 @@ impl Replication<'_> {
     }
 }
 
-/// A member as one that may keep copies.
-pub(super) fn candidate((node, member): (&NodeId, &Member)) -> Candidate {
-    Candidate {
-        node: node.clone(),
-        raft_id: member.raft_id,
-        zone: member.zone().unwrap_or_default().to_owned(),
-    }
-}
-
 impl Checkpoints {
     /// The disks that can store copies now, given this peer's own; none before consensus runs.
     pub(super) fn destinations(&self, own: RaftId) -> Option<Destinations> {
         let is_other = |(node, _): &(&NodeId, &Member)| **node != self.settings.node;
         let (others, rules) = self.cluster.applied()?.read_with_voters(|s, voters| {
-            let others: Vec<Candidate> = s.living().filter(is_other).map(candidate).collect();
+            let others: Vec<Candidate> = s.living().filter(is_other).map(Candidate::of).collect();
             (others, CopyRules::among(s, voters, |_, m| m.raft_id == own || m.standing == Standing::Up))
         });
         let mut to = Destinations::new(others, Some(own), rules, u64::MAX);
@@ -311,6 +302,7 @@ impl Checkpoints {
             if targets.is_empty() {
                 break;
             }
+            self.note_sent_values(batch, &targets);
             self.send_hedged(batch, &targets, &mut done).await;
         }
         for disk in std::mem::take(&mut done.failed).into_iter().filter(|disk| self.cluster.is_relayed(*disk))
@@ -440,6 +432,7 @@ impl Checkpoints {
             actor: order.key.actor.clone(),
             epoch: order.key.epoch,
             checkpoint: order.checkpoint(has.clone()),
+            trimmed_at: 0,
         };
         let orders: Vec<RepairOrder> = short.map(order).collect();
         let mut held = vec![];

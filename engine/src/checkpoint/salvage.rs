@@ -8,7 +8,6 @@ use crate::archive::SavepointReader;
 use crate::checkpoint::local_copies::{read_copy, turns};
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::{Checkpoints, invalid};
-use crate::id::RaftId;
 use crate::limits::{MAX_REPAIRS_PER_ORDER, SAVE_DEADLINE};
 use crate::protocol::command::HeldCopy;
 use crate::protocol::savepoint::{SETTINGS_LABEL, STORE};
@@ -47,15 +46,6 @@ fn verified_length(store: &dyn Store, key: &CopyKey) -> io::Result<Option<usize>
         }
     }
     Ok(Some(manifest.state.len() + manifest.sessions.len()))
-}
-
-/// Chooses the one disk that downloads a checkpoint which only the savepoint has. After a rescue without a shared
-/// directory, a single member can read the savepoint, and the `wanted` disks then copy from that member.
-pub(super) fn downloader(state: &State, wanted: &[RaftId]) -> Option<RaftId> {
-    let able =
-        || state.living().filter(|(_, m)| m.labels.contains_key(SETTINGS_LABEL)).map(|(_, m)| m.raft_id);
-    let first = wanted.iter().copied().find(|disk| able().any(|other| other == *disk));
-    first.or_else(|| able().next().filter(|_| !wanted.is_empty()))
 }
 
 /// Whether the cluster was restored from a savepoint, and continues without savepoints.

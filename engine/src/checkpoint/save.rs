@@ -1,6 +1,7 @@
 //! From an actor's state to a committed checkpoint, in batches.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -8,7 +9,7 @@ use crate::actor::SaveError;
 use crate::checkpoint::boundaries::Successors;
 use crate::checkpoint::chunk_pins::InUse;
 use crate::checkpoint::content::Content;
-use crate::checkpoint::encoded::EncodedCheckpoint;
+use crate::checkpoint::encoded::{Cutting, EncodedCheckpoint};
 use crate::checkpoint::local_copies::read_copy;
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::replicate::Destinations;
@@ -40,7 +41,18 @@ pub(crate) struct SaveOrder {
     _in_use: Option<InUse>,
 }
 
-type SaveDone = oneshot::Sender<Result<(), SaveError>>;
+/// Where the outcome of a save goes.
+struct SaveDone {
+    outcome: oneshot::Sender<Result<(), SaveError>>,
+    /// Counts the new bytes, once for each other disk that has stored them.
+    traffic: Option<Arc<AtomicU64>>,
+}
+
+impl SaveDone {
+    fn send(self, outcome: Result<(), SaveError>) -> Result<(), Result<(), SaveError>> {
+        self.outcome.send(outcome)
+    }
+}
 
 impl SaveOrder {
     fn new(
@@ -51,6 +63,10 @@ impl SaveOrder {
     ) -> Self {
         let key = CopyKey { actor, epoch, seq, digest: encoded.digest };
         Self { key, copies, encoded, done, is_urgent: true, _in_use: None }
+    }
+
+    pub(super) fn is_immutable(&self) -> bool {
+        self.key.actor.kind() == VALUE_KIND && self.key.seq == 0
     }
 
     /// How much there is to write.
@@ -107,16 +123,34 @@ impl Checkpoints {
         content: Content,
         is_urgent: bool,
     ) -> oneshot::Receiver<Result<(), SaveError>> {
-        let (done, wait) = oneshot::channel();
+        self.save_metered(place, copies, content, is_urgent, None)
+    }
+
+    /// Like [`Checkpoints::save`], and adds the bytes that it sends to `traffic`.
+    pub(crate) fn save_metered(
+        self: &Arc<Self>,
+        place: (ActorId, Epoch, u64),
+        copies: u8,
+        content: Content,
+        is_urgent: bool,
+        traffic: Option<Arc<AtomicU64>>,
+    ) -> oneshot::Receiver<Result<(), SaveError>> {
+        let (outcome, wait) = oneshot::channel();
+        let done = SaveDone { outcome, traffic };
         // The progress of a process's tasks shares log entries. A large actor does not wait for others.
         let is_batched = !is_urgent && place.0.kind() == VALUE_KIND;
-        if content.len() >= self.settings.cutting.from {
+        if content.len() >= self.cutting_for(&place, &content).from {
             self.spawn(self.clone().save_large(place, copies, content, is_batched, done));
         } else {
             let order = SaveOrder::new(place, copies, EncodedCheckpoint::whole(&content), done);
             self.queue_save(SaveOrder { is_urgent, ..order });
         }
         wait
+    }
+
+    fn cutting_for(&self, (actor, _, seq): &(ActorId, Epoch, u64), content: &Content) -> Cutting {
+        let cutting = self.settings.cutting;
+        if actor.kind() == VALUE_KIND { cutting.for_value(content.len(), *seq > 0) } else { cutting }
     }
 
     async fn save_large(
@@ -137,7 +171,8 @@ impl Checkpoints {
             tokio::join!(self.own_chunk_names(&place.0), self.successors(&place.0, &content));
         // A disk that cannot tell will say so when it is written to.
         let (here, successors) = (here.unwrap_or_default(), successors.unwrap_or_default());
-        let encoded = match EncodedCheckpoint::cut(&content, self.settings.cutting, here, successors).await {
+        let cutting = self.cutting_for(&place, &content);
+        let encoded = match EncodedCheckpoint::cut(&content, cutting, here, successors).await {
             Ok(encoded) => encoded,
             Err(e) => return drop(done.send(Err(SaveError::Failed(e.to_string())))),
         };
@@ -274,6 +309,9 @@ impl Checkpoints {
                 missing => holders.len() + missing,
             };
             let required = u8::try_from(required).unwrap_or(u8::MAX);
+            if let Some(traffic) = &order.done.traffic {
+                traffic.fetch_add((order.bytes() * holders.len().max(1)) as u64, Ordering::Relaxed);
+            }
             if is_here {
                 holders.insert(place.raft_id);
             }
@@ -326,7 +364,8 @@ mod tests {
     fn order(seq: u64, is_urgent: bool) -> SaveOrder {
         let content = Content { kind_version: 1, state: vec![7; 100].into(), sessions: Rope::default() };
         let place = (ActorId::new("kind", "a").unwrap(), Epoch(1), seq);
-        let order = SaveOrder::new(place, 2, EncodedCheckpoint::whole(&content), oneshot::channel().0);
+        let done = SaveDone { outcome: oneshot::channel().0, traffic: None };
+        let order = SaveOrder::new(place, 2, EncodedCheckpoint::whole(&content), done);
         SaveOrder { is_urgent, ..order }
     }
 

@@ -5,11 +5,10 @@ use crate::checkpoint::replicate::{Destinations, Replication, Targets};
 use crate::checkpoint::save::SaveOrder;
 use crate::id::RaftId;
 use crate::protocol::disk_set::Disks;
-use crate::protocol::placement::{self, Candidate, HolderRanking};
-use crate::protocol::state::Standing;
-use crate::protocol::values::VALUE_KIND;
-use crate::store::CopyKey;
+use crate::protocol::placement::{Candidate, HolderRanking};
+use crate::protocol::state::{Standing, State};
 use crate::util::collections::VecMap;
+use crate::util::lock::lock;
 
 impl Checkpoints {
     /// The disks of those peers that are much slower than most, unless a zone depends on them.
@@ -35,7 +34,10 @@ impl Checkpoints {
         batch.iter().zip(&holders).all(|(order, has)| !done.to.is_short(order, has)).then_some(targets)
     }
 
-    /// Where copies go that are still missing. Mostly all go to the same disks.
+    /// Where copies go that are still missing.
+    ///
+    /// A peer's checkpoints share their holders, so that fewer losses destroy any, and a new version finds the chunks of
+    /// the last one. Immutable values go to the disks that have received the least, so that all fill evenly.
     pub(super) fn targets(
         &self,
         batch: &[SaveOrder],
@@ -43,49 +45,49 @@ impl Checkpoints {
         excluded: &[RaftId],
     ) -> Targets {
         let usable = done.usable(excluded);
-        let most = batch.iter().map(|order| done.to.wanted(order.copies)).max().unwrap_or(0);
-        // Unless values are spread, a peer's checkpoints share their holders, so that fewer losses destroy any.
-        let is_new_value = |key: &CopyKey| key.actor.kind() == VALUE_KIND && key.seq == 0;
-        let is_spread = self.settings.spreads_values && batch.iter().all(|order| is_new_value(&order.key));
-        let first_value = batch.first().filter(|_| is_spread);
-        let seed = first_value.map_or(self.settings.node.as_str(), |order| order.key.actor.key());
-        let best = placement::holders(seed, &usable, &self.settings.zone, most);
-        let (mut targets, mut by_rules) = (Targets::new(), VecMap::new());
+        let (mut targets, mut choices) = (Targets::new(), VecMap::new());
         for (at, (order, has)) in batch.iter().zip(&done.holders).enumerate() {
             if order.encoded.length > done.to.max_length {
                 continue;
             }
-            if done.to.rules.apply_to(order.copies) {
-                let choose = || self.choose_by_rules(seed, order.copies, has, done.to, &usable);
-                for disk in by_rules.entry((order.copies, has)).or_insert_with(choose).iter() {
-                    targets.entry(*disk).or_default().push(at);
-                }
-                continue;
-            }
-            let copies = done.to.wanted(order.copies);
-            for chosen in best.iter().take(copies) {
-                if !has.contains(chosen.raft_id) && has.len() < copies {
-                    targets.entry(chosen.raft_id).or_default().push(at);
-                }
+            let choose = || self.choose_holders(order, has, done.to, usable.clone());
+            for disk in choices.entry((order.is_immutable(), order.copies, has)).or_insert_with(choose).iter()
+            {
+                targets.entry(*disk).or_default().push(at);
             }
         }
         targets
     }
 
-    /// The disks that a checkpoint still needs, where it matters which ones store it.
-    fn choose_by_rules(
+    /// The disks that a checkpoint still needs.
+    fn choose_holders(
         &self,
-        seed: &str,
-        copies: u8,
+        order: &SaveOrder,
         has: &Disks,
         to: &Destinations,
-        usable: &[Candidate],
+        mut usable: Vec<Candidate>,
     ) -> Vec<RaftId> {
-        // When many machines die together, a second attempt would otherwise choose some of them again.
-        let mut usable = usable.to_vec();
-        self.state(|s| usable.retain(|c| s.members.get(&c.node).is_some_and(|m| m.standing == Standing::Up)));
-        let ranking = HolderRanking::new(seed, &usable, &self.settings.zone);
-        let at_least = to.wanted(copies).saturating_sub(has.len());
-        to.rules.choose(copies, has.iter().chain(to.own), at_least, ranking)
+        if to.rules.apply_to(order.copies) {
+            // When many machines die together, a second attempt would otherwise choose some of them again.
+            let is_up =
+                |s: &State, c: &Candidate| s.members.get(&c.node).is_some_and(|m| m.standing == Standing::Up);
+            self.state(|s| usable.retain(|candidate| is_up(s, candidate)));
+        }
+        let mut ranking = HolderRanking::new(self.settings.node.as_str(), &usable, &self.settings.zone);
+        if order.is_immutable() {
+            let mut loads = lock(&self.sent_values);
+            loads.limit_to(&usable);
+            ranking = ranking.emptiest_first(&loads);
+        }
+        let at_least = to.wanted(order.copies).saturating_sub(has.len());
+        to.rules.choose(order.copies, has.iter().chain(to.own), at_least, ranking)
+    }
+
+    pub(super) fn note_sent_values(&self, batch: &[SaveOrder], targets: &Targets) {
+        for (disk, items) in targets {
+            for value in items.iter().map(|at| &batch[*at]).filter(|order| order.is_immutable()) {
+                lock(&self.sent_values).add(*disk, value.encoded.length);
+            }
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! The ranges of values that this process has read recently, and the peers that have recently read them from it.
 
 use bytes::Bytes;
-use std::collections::VecDeque;
+use hashbrown::HashMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,8 +13,8 @@ use crate::id::RaftId;
 use crate::util::lock::lock;
 
 const CACHE_BYTES: u64 = 64 << 20;
-/// What an entry counts as at least. This limits the cache to 1,024 entries.
-pub(super) const MIN_CACHED_BYTES: u64 = 64 << 10;
+/// What an entry counts as at least, because it may keep a whole chunk in memory.
+const MIN_ENTRY_BYTES: u64 = 8 << 10;
 /// An entry is dropped this long after its last use.
 const CACHE_LIFETIME: Duration = Duration::from_secs(30);
 /// Readers are forgotten after this long without a request, because their caches may have dropped the range.
@@ -26,7 +27,7 @@ const MAX_SOURCES: usize = 1024;
 /// Consecutive bytes, in the pieces in which they were read.
 pub(super) type Pieces = Arc<[Bytes]>;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct RangeId {
     /// The digest of the value's checkpoint.
     pub(super) digest: [u8; 32],
@@ -34,40 +35,65 @@ pub(super) struct RangeId {
 }
 
 struct CachedRange {
-    id: RangeId,
     bytes: u64,
     used_at: Instant,
+    /// Its key in [`CachedRanges::by_use`].
+    use_number: u64,
     /// Empty while the first read is in flight, and after it has failed.
     pieces: Arc<OnceCell<Pieces>>,
 }
 
-/// The most recently used entry is last.
 #[derive(Default)]
-pub(super) struct ValueCache(Mutex<VecDeque<CachedRange>>);
+struct CachedRanges {
+    entries: HashMap<RangeId, CachedRange>,
+    /// The most recently used entry is last.
+    by_use: BTreeMap<u64, RangeId>,
+    bytes: u64,
+}
+
+impl CachedRanges {
+    fn touch(&mut self, id: &RangeId) -> Option<Arc<OnceCell<Pieces>>> {
+        let entry = self.entries.get_mut(id)?;
+        let newest = self.by_use.last_key_value().map_or(0, |(number, _)| *number);
+        self.by_use.remove(&entry.use_number);
+        entry.use_number = newest + 1;
+        entry.used_at = Instant::now();
+        self.by_use.insert(entry.use_number, id.clone());
+        Some(entry.pieces.clone())
+    }
+
+    fn evict_while(&mut self, is_due: impl Fn(u64, &CachedRange) -> bool) {
+        while let Some(oldest) = self.by_use.first_entry()
+            && self.entries.get(oldest.get()).is_none_or(|entry| is_due(self.bytes, entry))
+        {
+            self.bytes -= self.entries.remove(&oldest.remove()).map_or(0, |entry| entry.bytes);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct ValueCache(Mutex<CachedRanges>);
 
 impl ValueCache {
     /// Finds or adds the entry for a range of this many bytes.
     pub(super) fn entry(&self, id: &RangeId, bytes: u64) -> Arc<OnceCell<Pieces>> {
-        let mut all = lock(&self.0);
-        let known = all.iter().rposition(|entry| entry.id == *id).and_then(|at| all.remove(at));
-        let pieces = known.map_or_else(Arc::default, |entry| entry.pieces);
-        let bytes = bytes.max(MIN_CACHED_BYTES);
-        all.push_back(CachedRange { id: id.clone(), bytes, used_at: Instant::now(), pieces: pieces.clone() });
-        let mut total: u64 = all.iter().map(|entry| entry.bytes).sum();
-        while total > CACHE_BYTES
-            && let Some(oldest) = all.pop_front()
-        {
-            total -= oldest.bytes;
+        let (mut all, bytes) = (lock(&self.0), bytes.max(MIN_ENTRY_BYTES));
+        if !all.entries.contains_key(id) {
+            let entry = CachedRange { bytes, used_at: Instant::now(), use_number: 0, pieces: Arc::default() };
+            all.entries.insert(id.clone(), entry);
+            all.bytes += bytes;
         }
+        let pieces = all.touch(id).unwrap_or_default();
+        all.evict_while(|total, _| total > CACHE_BYTES);
         pieces
     }
 
     pub(super) fn find(&self, id: &RangeId) -> Option<Arc<OnceCell<Pieces>>> {
-        lock(&self.0).iter().rfind(|entry| entry.id == *id).map(|entry| entry.pieces.clone())
+        lock(&self.0).touch(id)
     }
 
     pub(super) fn expire(&self) {
-        lock(&self.0).retain(|entry| entry.used_at.elapsed() < CACHE_LIFETIME);
+        lock(&self.0).evict_while(|_, entry| entry.used_at.elapsed() >= CACHE_LIFETIME);
     }
 }
 

@@ -6,25 +6,31 @@ use std::io;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::checkpoint::fetch::{FetchError, is_away};
 use crate::checkpoint::manifest::{Layout, Manifest};
-use crate::checkpoint::value_cache::{MIN_CACHED_BYTES, Pieces, RangeId};
+use crate::checkpoint::value_cache::{Pieces, RangeId};
 use crate::checkpoint::{Checkpoints, invalid, newest_copy, other};
 use crate::id::{ActorId, Epoch, RaftId};
-use crate::limits::{CHUNK_READ_BYTES, STREAM_IDLE_DEADLINE};
-use crate::protocol::command::Checkpoint;
+use crate::limits::{CHUNK_READ_BYTES, SAVE_DEADLINE, STREAM_IDLE_DEADLINE};
+use crate::protocol::command::{Checkpoint, Command};
+use crate::protocol::placement::{self, Candidate};
+use crate::protocol::savepoint::{SETTINGS_LABEL, STORE};
 use crate::protocol::state::State;
 use crate::store::CopyKey;
 use crate::transport::FramedStream;
 use crate::util::lock::lock;
-use crate::wire::{StreamHeader, ValueReply, ValueRequest, decode, encode};
+use crate::wire::{RepairOrder, StreamHeader, ValueReply, ValueRequest, decode, encode};
 
 /// The `kind_version` of a value whose state is its bytes. In version 1, a MessagePack header precedes them.
 pub(crate) const RAW_VALUE: u32 = 2;
 /// Readers pass on ranges of at least this many bytes. For shorter ones, a second request costs more than it saves.
 const MIN_SPREAD_BYTES: u64 = 256 << 10;
+const MIN_CACHED_BYTES: u64 = 64 << 10;
+const SHORT_READ_BYTES: u64 = 4 << 10;
+const BLOCK_BYTES: u64 = 16 << 10;
 const WHOLE: Range<u64> = 0..u64::MAX;
 
 /// The positions of a value's bytes in a state of this version and length.
@@ -54,6 +60,23 @@ fn length_within(range: &Range<u64>, total: u64) -> u64 {
     range.end.min(total).saturating_sub(range.start)
 }
 
+/// The range that is read and cached for this one. A short read gets whole blocks, because its neighbours usually follow.
+fn cached_range(range: &Range<u64>, total: u64) -> Option<Range<u64>> {
+    match length_within(range, total) {
+        ..SHORT_READ_BYTES => {
+            let end = range.end.min(total).max(range.start);
+            Some(range.start - range.start % BLOCK_BYTES..end.checked_next_multiple_of(BLOCK_BYTES)?)
+        }
+        SHORT_READ_BYTES..MIN_CACHED_BYTES => None,
+        _ => Some(range.clone()),
+    }
+}
+
+/// Cuts a range out of the pieces of a larger one.
+fn narrow(pieces: &Pieces, outer: &Range<u64>, range: &Range<u64>) -> Pieces {
+    slice(pieces.iter(), &(range.start - outer.start..range.end.saturating_sub(outer.start)))
+}
+
 enum RemoteRange {
     Found(Pieces),
     Missing,
@@ -70,21 +93,22 @@ impl Checkpoints {
     ) -> Result<Arc<[Bytes]>, FetchError> {
         let key =
             CopyKey { actor: value.clone(), epoch: *epoch, seq: checkpoint.seq, digest: checkpoint.digest };
-        let whole = RangeId { digest: key.digest, range: WHOLE };
-        if let Some(pieces) = self.value_cache.find(&whole).and_then(|cell| cell.get().cloned()) {
-            return Ok(slice(pieces.iter(), &range));
-        }
-        let bytes = length_within(&range, checkpoint.length);
-        let read = || async { self.read_from_holders(&key, checkpoint, &range).await.ok_or(()) };
-        let found = if bytes < MIN_CACHED_BYTES {
-            read().await
-        } else {
-            let id = RangeId { digest: key.digest, range: range.clone() };
-            self.value_cache.entry(&id, bytes).get_or_try_init(read).await.cloned()
-        };
-        if let Ok(pieces) = found {
+        if let Some(pieces) = self.cached_value(checkpoint, &range) {
             return Ok(pieces);
         }
+        let found = match cached_range(&range, checkpoint.length) {
+            None => self.read_from_holders(&key, checkpoint, &range).await,
+            Some(outer) => {
+                let read = || async { self.read_from_holders(&key, checkpoint, &outer).await.ok_or(()) };
+                let id = RangeId { digest: key.digest, range: outer.clone() };
+                let cell = self.value_cache.entry(&id, length_within(&outer, checkpoint.length));
+                cell.get_or_try_init(read).await.ok().map(|pieces| narrow(pieces, &outer, &range))
+            }
+        };
+        if let Some(pieces) = found {
+            return Ok(pieces);
+        }
+        let whole = RangeId { digest: key.digest, range: WHOLE };
         // A restore also reads from a savepoint, combines damaged copies, and reports those that are missing.
         let restore = || async {
             let content = self.fetch_copy(value, *epoch, checkpoint).await?;
@@ -92,6 +116,50 @@ impl Checkpoints {
         };
         let cell = self.value_cache.entry(&whole, checkpoint.length);
         cell.get_or_try_init(restore).await.map(|pieces| slice(pieces.iter(), &range))
+    }
+
+    /// Like [`Checkpoints::read_value`], if the range is in memory.
+    pub(crate) fn cached_value(&self, checkpoint: &Checkpoint, range: &Range<u64>) -> Option<Pieces> {
+        cached_range(range, checkpoint.length).into_iter().chain([WHOLE]).find_map(|outer| {
+            let cell = self.value_cache.find(&RangeId { digest: checkpoint.digest, range: outer.clone() })?;
+            cell.get().map(|pieces| narrow(pieces, &outer, range))
+        })
+    }
+
+    /// The disk that downloads a value for all its readers, if only a savepoint has it.
+    fn downloader_of(&self, value: &ActorId, checkpoint: &Checkpoint) -> Option<RaftId> {
+        let choose = |s: &State| {
+            let able = s.living().filter(|(_, member)| member.labels.contains_key(SETTINGS_LABEL));
+            let able = Vec::from_iter(able.map(Candidate::of));
+            Some(placement::holders(value.key(), &able, "", 1).first()?.raft_id)
+        };
+        checkpoint.holders.iter().eq([STORE]).then(|| self.state(choose)?).flatten()
+    }
+
+    /// Gets a value onto this disk if only a savepoint has it. That continues if the caller stops waiting.
+    async fn download_value(self: &Arc<Self>, key: &CopyKey) {
+        let order = |s: &State| {
+            let (epoch, checkpoint) = s.actors.line(&key.actor)?.checkpoint()?;
+            let (actor, trimmed_at) = (key.actor.clone(), s.extension.trimmed_at);
+            checkpoint.holders.iter().eq([STORE]).then_some(RepairOrder {
+                actor,
+                epoch,
+                checkpoint,
+                trimmed_at,
+            })
+        };
+        let Some(order) = self.state(order).flatten() else { return };
+        let (this, (stored, is_stored)) = (self.clone(), oneshot::channel::<()>());
+        self.spawn(async move {
+            let trimmed_at = order.trimmed_at;
+            let held = this.on_repair(vec![order]).await;
+            drop(stored);
+            if !held.is_empty() {
+                let addition = Command::addition_of_holders(held, false, trimmed_at);
+                drop(this.cluster.propose(addition, SAVE_DEADLINE).await);
+            }
+        });
+        drop(is_stored.await);
     }
 
     async fn read_from_holders(
@@ -105,7 +173,8 @@ impl Checkpoints {
         let ask = |disk, reader| {
             self.ask_for_range(disk, ValueRequest { key: key.clone(), range: range.clone(), reader }, most)
         };
-        for holder in self.in_turn(checkpoint, Some(own)) {
+        let downloader = self.downloader_of(&key.actor, checkpoint);
+        for holder in downloader.into_iter().chain(self.in_turn(checkpoint, Some(own))) {
             if holder == own {
                 match self.read_own_range(key, range).await {
                     Some(pieces) => return Some(pieces),
@@ -164,7 +233,13 @@ impl Checkpoints {
 
     /// Starts a repair if this disk should have the range, and cannot read it.
     async fn read_own_range(self: &Arc<Self>, key: &CopyKey, range: &Range<u64>) -> Option<Pieces> {
-        let read = self.read_stored_range(key, range).await;
+        let mut read = self.read_stored_range(key, range).await;
+        let checkpoint = || self.state(|s| Some(s.actors.line(&key.actor)?.checkpoint()?.1)).flatten();
+        let own = self.cluster.admission()?.raft_id;
+        if read.is_err() && checkpoint().is_some_and(|it| self.downloader_of(&key.actor, &it) == Some(own)) {
+            self.download_value(key).await;
+            read = self.read_stored_range(key, range).await;
+        }
         let is_holder = |disk| {
             let line = |s: &State| {
                 let line =
@@ -173,7 +248,7 @@ impl Checkpoints {
             };
             self.state(line).flatten() == Some(true)
         };
-        if read.is_err() && self.cluster.admission().is_some_and(|own| is_holder(own.raft_id)) {
+        if read.is_err() && is_holder(own) {
             self.scrub_soon(vec![key.clone()]);
         }
         read.ok()
@@ -260,6 +335,20 @@ mod tests {
             let bytes = Vec::from_iter((0..length).map(|at: usize| (at % 251) as u8));
             let state = Bytes::from(rmp_serde::to_vec(serde_bytes::Bytes::new(&bytes)).unwrap());
             assert_eq!(slice([&state], &range_in_state(&WHOLE, 1, state.len())).concat(), bytes, "{length}");
+        }
+    }
+
+    #[test]
+    fn a_short_read_is_served_from_the_blocks_around_it() {
+        let bytes = Bytes::from_iter((0..40_000_u32).map(|at| (at % 251) as u8));
+        for range in [0..0, 5..9, 16_380..16_390, 39_999..40_000, 39_990..u64::MAX, 50_000..50_001] {
+            let outer = cached_range(&range, 40_000).unwrap();
+            assert!(outer.end - outer.start <= 2 * BLOCK_BYTES, "{outer:?}");
+            assert_eq!(
+                narrow(&slice([&bytes], &outer), &outer, &range),
+                slice([&bytes], &range),
+                "{range:?}"
+            );
         }
     }
 

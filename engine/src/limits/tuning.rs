@@ -297,6 +297,9 @@ pub const CHUNK_WRITE_BYTES: usize = 8 << 20;
 /// The size in bytes from which a batch of chunks bypasses the store's write-ahead log. A separate file needs more
 /// syncs, but the bytes are written only once.
 pub const UNLOGGED_CHUNK_BYTES: usize = 1 << 20;
+/// The size in bytes from which a job's value is cut into chunks and gets a file of its own. File systems typically have
+/// one inode for this much space.
+pub const PACKED_VALUE_BYTES: usize = 16 << 10;
 /// The maximum gap between two chunks in a file that are fetched with a single read, in bytes.
 pub const PACK_GAP_BYTES: u64 = 32 << 10;
 /// The maximum number of pending chunk writes for one copy.
@@ -337,11 +340,9 @@ pub const PARALLEL_LARGE_SAVES: usize = 2;
 pub const SLOWEST_COPY_BYTES_PER_SECOND: u64 = 8 << 20;
 /// The timeout of one request to repair copies.
 pub const REPAIR_DEADLINE: Duration = Duration::from_secs(30);
-/// The maximum number of concurrent repair requests per disk.
-pub const REPAIR_ROUNDS: usize = 4;
 /// How long a leader pauses after a scan that finds no copy to repair, as a multiple of the scan's duration.
 pub const REPAIR_REST: u32 = 9;
-/// The maximum number of actor directory entries that a leader scans for missing copies in one step.
+/// The maximum number of actor directory entries that are scanned in one step.
 pub const MAX_LINES_PER_LOOK: usize = 10_000;
 /// The interval at which old copies are removed.
 pub const COLLECT_INTERVAL: Duration = Duration::from_secs(1);

@@ -483,7 +483,6 @@ impl Builder {
             cutting: self.cutting,
             store_timeout: self.timing.store,
             retry_pause: self.timing.lease,
-            spreads_values: self.defaults.value_copies.is_some(),
         };
         let settings = ClusterSettings {
             lease_ms: crate::clock::millis(self.timing.lease),

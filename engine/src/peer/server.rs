@@ -251,7 +251,7 @@ impl Shared {
             Command::Leave { incarnation, .. }
             | Command::Depart { incarnation, .. }
             | Command::Drain { incarnation, .. } => own(*incarnation),
-            Command::AddHolders { repair, items } => {
+            Command::AddHolders { repair, items } | Command::AddHoldersAfterTrim { repair, items, .. } => {
                 let disk_of = |by| self.own.state(|s| s.member_of(by).map(|(_, m)| m.raft_id)).flatten();
                 let disk = speaker.and_then(disk_of);
                 !repair && items.iter().all(|h| Some(h.holder) == disk)
@@ -287,6 +287,7 @@ impl Shared {
             | Command::PlanVoters { .. }
             | Command::ScaleLease { .. }
             | Command::MarkOutliers { .. }
+            | Command::TrimCopies { .. }
             | Command::FinalizeProgram { .. }
             | Command::BeginSavepoint { .. }
             | Command::EndSavepoint { .. } => false,

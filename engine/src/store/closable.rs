@@ -143,6 +143,10 @@ impl Store for Closable {
         self.with(|store| store.chunks_delete(actor, chunks))
     }
 
+    fn reclaim_space(&self) -> io::Result<()> {
+        self.0.load_full().map_or(Ok(()), |open| open.0.reclaim_space())
+    }
+
     fn condition(&self) -> Condition {
         self.0.load().as_ref().map_or_else(Condition::default, |open| open.0.condition())
     }

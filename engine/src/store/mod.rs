@@ -148,6 +148,12 @@ pub trait Store: Send + Sync + 'static {
     /// Removes chunks of an actor without syncing. As with copies, some may reappear when the store is reopened.
     fn chunks_delete(&self, actor: &ActorId, chunks: &[ChunkDigest]) -> io::Result<()>;
 
+    /// Returns the space of deleted copies and chunks to the file system, if there is enough of it. The peer calls it
+    /// after it has deleted values of a job, on a thread that may block. The default implementation does nothing.
+    fn reclaim_space(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the health of the disk. This method must be cheap, because it is called several times per second. The
     /// default implementation reports a healthy disk.
     fn condition(&self) -> Condition {

@@ -320,7 +320,8 @@ fn new_actor() -> NewActor {
 
 fn requests() -> Vec<Request> {
     let create = new_actor();
-    let order = RepairOrder { actor: actor("1"), epoch: Epoch(300), checkpoint: checkpoint(&[1, 12]) };
+    let order =
+        RepairOrder { actor: actor("1"), epoch: Epoch(300), checkpoint: checkpoint(&[1, 12]), trimmed_at: 0 };
     let body = ByteBuf::from(vec![9; 300]);
     let alive = || Box::new(Request::ReadIndex);
     let mut all: Vec<Request> = joins().map(Request::Join).into();

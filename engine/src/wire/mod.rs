@@ -391,6 +391,13 @@ pub(crate) struct RepairOrder {
     pub(crate) actor: ActorId,
     pub(crate) epoch: Epoch,
     pub(crate) checkpoint: Checkpoint,
+    /// The last trim that the disk must have applied. It is 0 below log level 8.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) trimmed_at: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl RepairOrder {

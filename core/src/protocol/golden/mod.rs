@@ -113,6 +113,13 @@ pub fn samples(to: &mut impl SampleSink) {
     to.value("mark outliers", Command::MarkOutliers { processes: outliers.clone(), term: 7 });
     let extension = StateExtension { level: Level::MAJORITIES, outliers, ..Default::default() };
     to.value("state with outliers", State { extension, ..State::default() });
+    let actor = crate::id::ActorId::new("kind", "1").unwrap();
+    let (epoch, holder) = (crate::id::Epoch(5), crate::id::RaftId(7));
+    let items = vec![crate::protocol::command::HeldCopy { actor, epoch, seq: 0, holder }];
+    to.value("trim copies", Command::TrimCopies { items: items.clone() });
+    to.value("add holders after a trim", Command::addition_of_holders(items, true, 300));
+    let extension = StateExtension { level: Level::MAJORITIES, trimmed_at: 300, ..Default::default() };
+    to.value("state after a trim", State { extension, ..State::default() });
     let launch = Some(crate::protocol::launches::Launch { job: u64::MAX, run: 1 << 32 | 7 });
     let extension = StateExtension { level: Level::MAJORITIES, launch, ..Default::default() };
     to.value("state with a launch", State { extension, ..State::default() });

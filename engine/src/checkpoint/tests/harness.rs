@@ -144,7 +144,6 @@ impl Peer {
             cutting: Cutting::small(LARGE),
             store_timeout: STORE_TIMEOUT,
             retry_pause: STORE_TIMEOUT,
-            spreads_values: false,
         };
         let store = MemoryStore::new(Duration::ZERO);
         let (queue, waiting) = mpsc::channel(MAX_QUEUED_SAVES);

@@ -315,7 +315,7 @@ async fn a_dead_holder_is_not_asked_for_each_copy_that_the_living_lack() {
             lab.peers[0].save(actor, 1, 1, b"state").await.unwrap();
             lab.peers[0].spoil(&actor.0).await;
             let (epoch, checkpoint) = lab.newest(&actor.0);
-            orders.push(RepairOrder { actor: actor.0.clone(), epoch, checkpoint });
+            orders.push(RepairOrder { actor: actor.0.clone(), epoch, checkpoint, trimmed_at: 0 });
         }
         let (holder, spare) = if lab.holders(&actors[0].0).contains(&1) { (1, 2) } else { (2, 1) };
         lab.lose(holder);

@@ -174,7 +174,7 @@ impl Hosting {
     /// Whether there is nothing more to do: it runs, or is not to run here any more.
     async fn try_restore(self: &Arc<Self>, restore: &Restore) -> bool {
         let Some(a) = self.assigned(&restore.actor).filter(|a| a.epoch == restore.epoch) else { return true };
-        match self.checkpoints.fetch_copy(&restore.actor, a.written, &a.checkpoint).await {
+        match self.checkpoints.fetch_for_restore(&restore.actor, a.written, &a.checkpoint).await {
             Ok(content) if content.len() < CHUNKED_BYTES => {
                 if !self.revive(&restore.actor, &a, &content, restore.since) {
                     self.decline(restore).await;

@@ -28,12 +28,25 @@ use crate::util::collections::{CollectMap, VecMap};
 /// restore.
 pub(crate) const ARRIVAL_LEASES: u32 = 10;
 
+/// For how many lease durations the members must stay the same before surplus copies are trimmed.
+const TRIM_LEASES: u32 = 60;
+
+#[derive(Default)]
+struct TrimDuty {
+    living: Vec<Incarnation>,
+    /// When those last changed, or copies were last trimmed.
+    quiet_since: Mono,
+    /// Up to which entry no copy is surplus.
+    checked_at: Arc<AtomicU64>,
+}
+
 /// What one leader remembers between two looks.
 #[derive(Default)]
 pub(crate) struct LeaderTasks {
     term: u64,
     raising: Arc<AtomicBool>,
     repairing: Arc<AtomicBool>,
+    trims: TrimDuty,
     stand_ins: StandIns,
     reminders: Reminders,
     voters: VoterDuty,
@@ -59,6 +72,7 @@ impl LeaderTasks {
         self.voters.due(leader, consensus, view, self.repaired.load(Ordering::SeqCst));
         if !self.awaits_members(leader, consensus) {
             self.copies(leader, consensus);
+            self.trim(leader, consensus);
             self.stand_ins.due(leader, consensus, view.term);
         }
         self.delays.due(leader, consensus, view);
@@ -112,6 +126,31 @@ impl LeaderTasks {
                 }
             }
             repairing.store(false, Ordering::SeqCst);
+        });
+    }
+
+    /// Trims copies once none is missing and the members have stayed the same for a while. A member that keeps pausing
+    /// would otherwise have its copies made and removed again each time.
+    fn trim(&mut self, leader: &Arc<Leader>, consensus: &Consensus) {
+        let (now, duty) = (leader.own.now(), &mut self.trims);
+        let living = consensus.applied().read(|s| Vec::from_iter(s.living().map(|(_, m)| m.incarnation)));
+        if living != duty.living {
+            duty.living = living;
+            duty.quiet_since = now;
+        }
+        let thinned = consensus.applied().thinned();
+        if now.since(duty.quiet_since) < leader.own.lease() * TRIM_LEASES
+            || self.repaired.load(Ordering::SeqCst) < thinned
+            || duty.checked_at.load(Ordering::SeqCst) >= thinned
+        {
+            return;
+        }
+        duty.quiet_since = now;
+        let (checked_at, by) = (duty.checked_at.clone(), leader.clone());
+        leader.own.spawn(async move {
+            if by.checkpoints.trim_copies().await {
+                checked_at.store(thinned, Ordering::SeqCst);
+            }
         });
     }
 

@@ -94,6 +94,13 @@ impl Shared {
         let disk = self.own.state(|s| s.members.get(node).map(|member| member.raft_id))??;
         // The caller's deadline has passed, so the search of a large directory is cut short.
         let actor = timeout(self.own.timing.heartbeat, self.find_needed(disk, false)).await.ok()??;
+        if *node == self.own.node {
+            crate::warn!(
+                %node, %actor,
+                advice = "keep its data directory; to give the copies more time, raise `leave-within` or the deadline",
+                "this peer has left with the only copy of some data"
+            );
+        }
         let full = lock(&self.disks.full).clone();
         let names = |s: &State| -> Vec<String> {
             s.living()

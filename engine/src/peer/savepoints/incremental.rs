@@ -3,6 +3,7 @@
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use crate::id::Incarnation;
 use crate::peer::savepoints::PeerSavepoints;
 use crate::peer::savepoints::attempt::{SavepointAttempt, not_shared};
 use crate::peer::shared::Shared;
-use crate::protocol::savepoint::SavepointCut;
+use crate::protocol::savepoint::{NOT_DOWNLOADED, SavepointCut};
 use crate::protocol::upload_plan::{UploadBatch, UploadPlan};
 use crate::task::run_blocking;
 use crate::wire::{Answer, Request, UploadOrder, UploadStatus};
@@ -61,14 +62,18 @@ impl Shared {
         let mut selection = survey.await.map_err(|e| savepoints.describe(e))?;
         let (state, leader, sizes) = (cut.clone(), self.own.incarnation(), self.checkpoints.part_sizes());
         let planning = move || {
-            let stored = selection.select_reusable(&NeededCheckpoints::of(&state.state));
-            (
-                UploadPlan::new(&state, |digest| stored.contains(digest), leader, sizes),
-                selection.bases(),
-                selection,
-            )
+            let digests = HashSet::<_>::from_iter(state.undownloaded().map(|(_, digest)| digest));
+            let stored =
+                selection.select_reusable(&NeededCheckpoints::of(&state.state), |it| digests.contains(it));
+            let awaited = state.undownloaded().filter(|(_, digest)| !stored.contains(digest));
+            let awaited = Vec::from_iter(awaited.map(|(actor, _)| actor));
+            (UploadPlan::new(&state, |digest| stored.contains(digest), leader, sizes), selection, awaited)
         };
-        let (mut plan, bases, mut selection) = run_blocking(planning).await.map_err(|e| e.to_string())?;
+        let (mut plan, mut selection, awaited) = run_blocking(planning).await.map_err(|e| e.to_string())?;
+        let obstacle = awaited.first().map(|actor| format!("{actor} {NOT_DOWNLOADED}"));
+        self.checkpoints.download_first(awaited.into_iter());
+        obstacle.map_or(Ok(()), Err)?;
+        let bases = selection.bases();
         let collect = |peer, order| {
             self.collect_upload(savepoints, cut, peer, order).map(move |outcome| (peer, outcome)).boxed()
         };

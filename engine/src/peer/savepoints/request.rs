@@ -64,7 +64,7 @@ impl Peer {
     /// The savepoint contains every checkpoint that was committed before this call. It does not contain the changes
     /// that an actor has made since its last checkpoint, which a power failure would also lose. Newer savepoints
     /// replace it, unless you [keep](crate::savepoint::Location::keep) it. After a recovery, the call first waits
-    /// until the recovered data has been downloaded.
+    /// for the download of the small checkpoints, which savepoints do not share.
     ///
     /// # Errors
     /// Returns [`Reason::Unavailable`] with the cause if the cluster has no [location](crate::Builder::savepoints), if

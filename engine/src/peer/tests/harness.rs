@@ -90,7 +90,6 @@ impl LonePeer {
             cutting: <_>::default(),
             store_timeout: own.timing.store,
             retry_pause: own.timing.lease,
-            spreads_values: false,
         };
         let (saves, queue) = mpsc::channel(MAX_QUEUED_SAVES);
         let checkpoints = CheckpointParts { settings, store: store.clone(), saves };

@@ -1,8 +1,5 @@
 //! Chunks that come many at once lie in files of their own, packs: each is written once, from end to end, and has the
 //! chunks in the order in which they came, which is the order in which they are read again.
-//!
-//! The system keeps nothing of them in memory. It would be as much as all large states together, taken from those who
-//! compute, and to find that much memory takes longer than to write it.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +10,25 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::id::ActorId;
+use crate::id::{ActorId, is_value};
 use crate::limits::{CHUNK_GARBAGE_EIGHTHS, CHUNK_WRITE_BYTES, PACK_GAP_BYTES};
 use crate::store::error::not_begun;
 use crate::store::rocks::file_number;
+
+/// Whether the system may keep a pack in memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PageCache {
+    /// A job's values are written in order to be read.
+    Keep,
+    /// An actor's state is read only after a failure. To find that much memory takes longer than to write it.
+    Drop,
+}
+
+impl PageCache {
+    pub(super) fn of(actor: &ActorId) -> Self {
+        if is_value(actor) { Self::Keep } else { Self::Drop }
+    }
+}
 
 /// Where a chunk lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,10 +114,14 @@ impl ChunkPacks {
 
     /// Writes a pack. It is durable when this returns. `ResourceBusy`, and nothing has changed, if there is no file for
     /// it, most often because this process has too many open, or no room.
-    pub(super) fn write<'a>(&self, chunks: impl Iterator<Item = &'a Bytes>) -> io::Result<u64> {
+    pub(super) fn write<'a>(
+        &self,
+        chunks: impl Iterator<Item = &'a Bytes>,
+        cache: PageCache,
+    ) -> io::Result<u64> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let file = File::create_new(self.file(number)).map_err(|e| not_begun(&e))?;
-        let written = write_file(file, chunks).and_then(|()| self.folder.sync_all());
+        let written = write_file(file, chunks, cache).and_then(|()| self.folder.sync_all());
         if written.is_err() {
             self.remove(&[number]);
         }
@@ -127,12 +143,12 @@ impl ChunkPacks {
     }
 
     /// Reads chunks; those that lie together at once. None of a pack that is gone, and too little of one that was cut.
-    pub(super) fn read(&self, places: &[ChunkLocation]) -> io::Result<Vec<Option<Bytes>>> {
+    pub(super) fn read(&self, places: &[ChunkLocation], cache: PageCache) -> io::Result<Vec<Option<Bytes>>> {
         let mut found = Vec::with_capacity(places.len());
         for run in places.chunk_by(|a, b| b.follows(*a)) {
             let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
             let begin = u64::from(first.offset);
-            let bytes = match self.read_range(first.pack, begin, last.end()) {
+            let bytes = match self.read_range(first.pack, begin, last.end(), cache) {
                 Ok(bytes) => Some(bytes),
                 Err(e) if e.kind() == io::ErrorKind::NotFound => None,
                 Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Some(Bytes::new()),
@@ -147,17 +163,29 @@ impl ChunkPacks {
         Ok(found)
     }
 
-    fn read_range(&self, pack: u64, from: u64, to: u64) -> io::Result<Bytes> {
+    fn read_range(&self, pack: u64, from: u64, to: u64, cache: PageCache) -> io::Result<Bytes> {
         let file = File::open(self.file(pack))?;
         let mut bytes = vec![0; (to - from) as usize];
         file.read_exact_at(&mut bytes, from)?;
-        // Not more: others may be about to read what the system has read ahead.
-        forget(&file, from, NonZeroU64::new(to - from));
+        if cache == PageCache::Drop {
+            // Not more: others may be about to read what the system has read ahead.
+            forget(&file, from, NonZeroU64::new(to - from));
+        }
         Ok(bytes.into())
+    }
+
+    /// Evicts all packs from the system's page cache.
+    pub(super) fn drop_caches(&self) {
+        let paths = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.filter_map(|path| File::open(path).ok()).for_each(|file| forget(&file, 0, None));
     }
 }
 
-fn write_file<'a>(mut file: File, chunks: impl Iterator<Item = &'a Bytes>) -> io::Result<()> {
+fn write_file<'a>(
+    mut file: File,
+    chunks: impl Iterator<Item = &'a Bytes>,
+    cache: PageCache,
+) -> io::Result<()> {
     let mut parts: Vec<_> = chunks.map(|bytes| IoSlice::new(bytes)).collect();
     let mut rest = parts.as_mut_slice();
     while !rest.is_empty() {
@@ -173,7 +201,9 @@ fn write_file<'a>(mut file: File, chunks: impl Iterator<Item = &'a Bytes>) -> io
         }
     }
     file.sync_data()?;
-    forget(&file, 0, None);
+    if cache == PageCache::Drop {
+        forget(&file, 0, None);
+    }
     Ok(())
 }
 

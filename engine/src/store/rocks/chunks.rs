@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::MutexGuard;
 
-use crate::id::ActorId;
-use crate::limits::{MAX_STORED_VALUE_BYTES, UNLOGGED_CHUNK_BYTES};
+use crate::id::{ActorId, is_value};
+use crate::limits::{MAX_STORED_VALUE_BYTES, PACKED_VALUE_BYTES, UNLOGGED_CHUNK_BYTES};
 use crate::store::error::{corrupt, refused};
 use crate::store::rocks::RocksStore;
 use crate::store::rocks::batch::StoreBatch;
-use crate::store::rocks::chunk_packs::{ChunkLocation, ChunkPacks, Needed, PackChange};
+use crate::store::rocks::chunk_packs::{ChunkLocation, ChunkPacks, Needed, PackChange, PageCache};
 use crate::store::rocks::codec::{CopyPart, chunk_key, copy_prefix, parse_chunk_owner};
 use crate::store::rocks::database::{family, io_error, iterate};
 use crate::store::rocks::disk::Disk;
@@ -28,10 +28,10 @@ type Named<'a> = (MutexGuard<'a, ()>, io::Result<u64>, Vec<u64>);
 impl RocksStore {
     pub(super) fn put_chunks(&self, actor: &ActorId, chunks: &[(ChunkDigest, Bytes)], done: Durable) {
         let bytes: usize = chunks.iter().map(|(_, bytes)| bytes.len()).sum();
-        let named = match bytes < UNLOGGED_CHUNK_BYTES {
+        let named = match bytes < if is_value(actor) { PACKED_VALUE_BYTES } else { UNLOGGED_CHUNK_BYTES } {
             true => self.write_names(actor, |batch| self.add_unpacked(batch, actor, chunks)),
             false => {
-                let packed = self.flusher.admit().and_then(|()| self.pack(chunks, bytes));
+                let packed = self.flusher.admit().and_then(|()| self.pack(actor, chunks, bytes));
                 self.write_names(actor, |batch| self.add_packed(batch, actor, chunks, packed?, bytes))
             }
         };
@@ -71,18 +71,23 @@ impl RocksStore {
         Ok(change)
     }
 
-    fn pack(&self, chunks: &[(ChunkDigest, Bytes)], bytes: usize) -> io::Result<u64> {
+    fn pack(&self, actor: &ActorId, chunks: &[(ChunkDigest, Bytes)], bytes: usize) -> io::Result<u64> {
         if bytes > MAX_STORED_VALUE_BYTES {
             return Err(refused(format!("{bytes} bytes of chunks exceed the store's limit for one write")));
         }
-        self.write_pack(chunks.iter().map(|(_, bytes)| bytes), bytes)
+        self.write_pack(actor, chunks.iter().map(|(_, bytes)| bytes), bytes)
     }
 
-    fn write_pack<'a>(&self, chunks: impl Iterator<Item = &'a Bytes>, bytes: usize) -> io::Result<u64> {
+    fn write_pack<'a>(
+        &self,
+        actor: &ActorId,
+        chunks: impl Iterator<Item = &'a Bytes>,
+        bytes: usize,
+    ) -> io::Result<u64> {
         let pulse = self.flusher.pulse();
         pulse.owes(bytes);
         let work = pulse.begin_sync();
-        let written = self.packs.write(chunks);
+        let written = self.packs.write(chunks, PageCache::of(actor));
         drop(work);
         pulse.paid(bytes as u64);
         written.inspect_err(|e| {
@@ -143,7 +148,7 @@ impl RocksStore {
         let places: Vec<_> =
             chunks.iter().map(|digest| self.disk.place(actor, digest)).collect::<io::Result<_>>()?;
         let packed: Vec<_> = places.iter().flatten().copied().collect();
-        let mut packed = self.packs.read(&packed)?.into_iter();
+        let mut packed = self.packs.read(&packed, PageCache::of(actor))?.into_iter();
         let found = places.into_iter().zip(chunks).map(|(place, digest)| match place {
             None => self.disk.unpacked(actor, digest),
             Some(place) => match packed.next().flatten() {
@@ -168,7 +173,7 @@ impl RocksStore {
                 Some(place) if place == was => return Ok(Some(Bytes::new())),
                 Some(place) => was = place,
             }
-            if let Some(bytes) = self.packs.read(&[was])?.pop().flatten() {
+            if let Some(bytes) = self.packs.read(&[was], PageCache::of(actor))?.pop().flatten() {
                 return Ok(Some(bytes));
             }
         }
@@ -199,7 +204,12 @@ impl RocksStore {
         let named = self.write_names(actor, |batch| {
             let mut change = PackChange::default();
             for digest in chunks {
-                change.before.extend(self.disk.place(actor, digest)?);
+                let place = self.disk.place(actor, digest)?;
+                if place.is_none() && is_value(actor) {
+                    let key = chunk_key(CopyPart::Bytes, actor, digest);
+                    self.released.add(Column::Chunks, self.disk.stored_length(Column::Chunks, &key));
+                }
+                change.before.extend(place);
                 batch.delete(Column::Chunks, chunk_key(CopyPart::Name, actor, digest));
                 batch.delete(Column::Chunks, chunk_key(CopyPart::Bytes, actor, digest));
             }
@@ -238,11 +248,16 @@ impl RocksStore {
     ) -> io::Result<()> {
         let places: Vec<_> = chunks.iter().map(|(place, _)| *place).collect();
         // What is gone or spoiled stays so: who reads it notices.
-        let bytes: Vec<_> = self.packs.read(&places)?.into_iter().map(Option::unwrap_or_default).collect();
+        let bytes: Vec<_> = self
+            .packs
+            .read(&places, PageCache::of(actor))?
+            .into_iter()
+            .map(Option::unwrap_or_default)
+            .collect();
         let length = bytes.iter().map(Bytes::len).sum();
         let new = match bytes.is_empty() {
             true => None,
-            false => Some(self.write_pack(bytes.iter(), length)?),
+            false => Some(self.write_pack(actor, bytes.iter(), length)?),
         };
         let named = self.write_names(actor, |batch| {
             let mut change = PackChange { left: packs.clone(), ..PackChange::default() };

@@ -12,7 +12,7 @@ use std::io;
 use self::bundle::{BundledCopy, CopyBundle, records};
 use self::index::CopyLocation;
 pub(super) use self::index::Index;
-use crate::id::ActorId;
+use crate::id::{ActorId, is_value};
 use crate::limits::{BUNDLES_PER_MOVE, COPY_APART_BYTES, TORN_BUNDLE_NUMBERS};
 use crate::store::error::corrupt;
 use crate::store::rocks::RocksStore;
@@ -153,6 +153,11 @@ impl RocksStore {
     }
 
     pub(super) fn delete_copies(&self, keys: &[CopyKey]) -> io::Result<()> {
+        for key in keys.iter().filter(|key| is_value(&key.actor)) {
+            // A copy in a bundle counts with its average length.
+            let apart = self.disk.stored_length(Column::Copies, &copy_key(CopyPart::Bytes, key));
+            self.released.add(Column::Copies, apart.max(COPY_APART_BYTES as u64 / 2));
+        }
         self.submit_unsynced(|batch| {
             let mut index = lock(&self.index);
             index.look(keys.iter());

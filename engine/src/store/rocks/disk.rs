@@ -27,7 +27,7 @@ pub(super) const LOG_START: &[u8] = b"log-start";
 const LAST: &[u8] = b"last";
 
 /// What is stored of chunks, apart from their names; and as much of it as is known to be garbage.
-const BLOB_BYTES: &CStr = c"rocksdb.live-blob-file-size";
+pub(super) const BLOB_BYTES: &CStr = c"rocksdb.live-blob-file-size";
 /// See [`BLOB_BYTES`].
 const BLOB_GARBAGE_BYTES: &CStr = c"rocksdb.live-blob-file-garbage-size";
 

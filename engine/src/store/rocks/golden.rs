@@ -75,7 +75,10 @@ fn fill(dir: &Path) -> std::path::PathBuf {
     // As many as go into a pack by themselves would be long.
     let chunks = [vec![8; 5], vec![9; 7]].map(bytes::Bytes::from);
     let packs = dir.join("packs");
-    let number = ChunkPacks::open(packs.clone()).unwrap().write(chunks.iter()).unwrap();
+    let number = ChunkPacks::open(packs.clone())
+        .unwrap()
+        .write(chunks.iter(), super::chunk_packs::PageCache::Drop)
+        .unwrap();
     let db = store.disk.db().unwrap();
     let column = family(&db, Column::Chunks).unwrap();
     for (digest, place) in PACKED.iter().zip(ChunkLocation::all(number, chunks.iter().map(bytes::Bytes::len)))

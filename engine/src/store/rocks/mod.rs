@@ -30,6 +30,7 @@ mod free_space;
 pub(crate) mod golden;
 mod options;
 mod read_only;
+mod released;
 mod snapshot_files;
 mod snapshots;
 mod stall_detector;
@@ -56,6 +57,7 @@ use self::disk::{Disk, LOG_START};
 use self::flusher::Flusher;
 use self::free_space::FreeSpace;
 use self::options::Column;
+use self::released::ReleasedBytes;
 use self::snapshot_files::SnapshotFiles;
 use self::snapshots::{IN_FILE, WHOLE};
 use crate::id::ActorId;
@@ -98,6 +100,7 @@ pub struct RocksStore {
     /// The file of the newest snapshot, if it has one. Taken after `order`.
     snapshot_file: Mutex<Option<u64>>,
     room: FreeSpace,
+    released: ReleasedBytes,
 }
 
 impl RocksStore {
@@ -135,6 +138,7 @@ impl RocksStore {
         let (order, moves, merges) = Default::default();
         let (bounds, packs) = (Mutex::new(bounds), Arc::new(packs));
         Ok(Self {
+            released: ReleasedBytes::at_open(&disk),
             flusher,
             disk,
             order,
@@ -392,6 +396,10 @@ impl Store for RocksStore {
         self.delete_chunks(actor, chunks)
     }
 
+    fn reclaim_space(&self) -> io::Result<()> {
+        self.compact_released()
+    }
+
     fn condition(&self) -> Condition {
         let available = self.room.available();
         Condition { is_full: available == Some(0), available, ..self.flusher.condition() }
@@ -399,6 +407,7 @@ impl Store for RocksStore {
 
     fn drop_caches(&self) {
         self.disk.drop_caches();
+        self.packs.drop_caches();
     }
 
     fn scrub_position(&self) -> Option<ActorId> {

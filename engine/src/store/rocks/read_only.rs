@@ -46,6 +46,7 @@ impl RocksStore {
             merges: Mutex::default(),
             snapshots: Arc::new(SnapshotFiles::open_read_only(dir.join("snapshots"))),
             snapshot_file: Mutex::default(),
+            released: Default::default(),
             room: FreeSpace::of(dir).map_err(io)?,
         };
         Ok((store, StoreDefects { log_error, has_lost_writes }))

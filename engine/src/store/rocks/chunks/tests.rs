@@ -96,7 +96,8 @@ async fn a_pack_that_no_name_leads_to_is_removed_and_its_number_is_not_given_aga
     let store = open(&dir);
     put(&store, 0, MANY).await;
     // As a crash leaves it that came before the names.
-    let orphan = store.packs.write([content(1, 1)].iter()).unwrap();
+    let orphan =
+        store.packs.write([content(1, 1)].iter(), crate::store::rocks::chunk_packs::PageCache::Drop).unwrap();
     drop(store);
     let store = open(&dir);
     assert_eq!(packs(&dir).len(), 1);
