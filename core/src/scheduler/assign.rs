@@ -17,6 +17,8 @@ use crate::scheduler::{Scheduler, Step, TaskSet};
 const MAX_RETRIES_WAITING: u32 = 4096;
 /// The maximum number of tasks in one reply.
 const MAX_ASSIGNED: u32 = 4096;
+/// A task that is near its data may start before at most this many earlier ones.
+pub const NEARBY_WINDOW: u32 = 128;
 /// After its backoff, a retry waits this long for a better machine that is busy, unless it could fail its task.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
@@ -36,6 +38,18 @@ impl Stage {
     pub(super) fn able<'a>(&'a self, step: &'a Step<'_>) -> impl Iterator<Item = ProcessOffer<'a>> {
         let offers = self.offers.iter().map(|(process, offer)| (*process, offer));
         offers.filter(|(process, offer)| offer.demand.is_able && step.cluster.is_up(*process))
+    }
+
+    /// Up to `count` tasks that have never run. Among the next ones, a process gets those that are near their data.
+    fn fresh_for(&self, offer: &Offer, count: u32) -> TaskSet {
+        let known = offer.demand.known;
+        if offer.nearby.is_empty() {
+            return self.fresh.lowest(count, known);
+        }
+        let window_end = self.fresh.iter().next().unwrap_or(0).saturating_add(NEARBY_WINDOW);
+        let mut tasks = self.fresh.common(&offer.nearby).lowest(count, known.min(window_end));
+        tasks.add_all(&self.fresh.without(&tasks).lowest(count - tasks.count(), known));
+        tasks
     }
 
     /// Whether processes can run this stage's tasks, but the cluster should lose none of them.
@@ -153,7 +167,7 @@ impl Scheduler {
             }
         }
         let room = if may_start_fresh { max_load.saturating_sub(load) } else { 0 };
-        Selection { again, fresh: stage.fresh.lowest(room, offer.demand.known), awaiting_room }
+        Selection { again, fresh: stage.fresh_for(offer, room), awaiting_room }
     }
 
     /// Whether a process makes no room for a task, perhaps because its tasks wait for one that has not started.

@@ -247,6 +247,10 @@ fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
     let extension = SpecExtension { watched: watched.clone(), ..SpecExtension::default() };
     let header = StageHeader { watched, record, remainder: Some(remainder), ..Stage::new(spec, 300).header };
     to.named("header with a record", [header]);
+    to.named(
+        "report with nearby tasks",
+        [SpecExtension { nearby: TaskSet::from_iter([3, 4]), ..<_>::default() }],
+    );
     let first = StageOpening {
         record: payload.clone(),
         progress: vec![],

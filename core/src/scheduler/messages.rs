@@ -169,6 +169,8 @@ extension! {
         pub in_rounds: Vec<String>,
         /// The values that the stage only watches: see [`StageHeader::watched`].
         pub watched: Option<Computation>,
+        /// In a report: some of the next tasks whose input values are mostly on the process's disk.
+        pub nearby: TaskSet,
     }
 }
 

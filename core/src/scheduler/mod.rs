@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use self::assign::NEARBY_WINDOW;
 pub use self::chores::{ChoreReceipt, TaskChore};
 pub use self::cluster::{MemberViews, Presence, ProcessView};
 pub use self::concurrent::{
@@ -47,7 +48,9 @@ use self::messages::{
 pub use self::parking::{decision_of_parked, parked_generation};
 pub use self::programs::ProgramSet;
 use self::programs::RetriedFailures;
-pub use self::rounds::{IMPLIED_ROUND, LoopRounds, OUTCOME_STAGE, outermost_loop};
+pub use self::rounds::{
+    FINAL_ROUND, IMPLIED_ROUND, LoopRounds, OUTCOME_STAGE, outermost_loop, title_of_round,
+};
 use self::runs::RestoredWork;
 use self::stage::{Offer, Stage};
 pub use self::task_set::TaskSet;
@@ -291,11 +294,15 @@ impl Scheduler {
     /// Discards the stages of rounds that the stage with this key supersedes.
     fn enter_round(&mut self, key: &str, step: &Step<'_>) {
         if self.rounds.enter(key, step.is_archived) {
-            self.needs_sweep = true;
-            self.retried.retain(|key, _| self.rounds.discarded(key).is_none());
-            let discarded = self.stages.extract_if(.., |key, _| self.rounds.discarded(key).is_some());
-            Vec::from_iter(discarded).iter().for_each(|(_, stage)| self.count_earlier(stage));
+            self.discard_old_rounds();
         }
+    }
+
+    fn discard_old_rounds(&mut self) {
+        self.needs_sweep = true;
+        self.retried.retain(|key, _| self.rounds.discarded(key).is_none());
+        let discarded = self.stages.extract_if(.., |key, _| self.rounds.discarded(key).is_some());
+        Vec::from_iter(discarded).iter().for_each(|(_, stage)| self.count_earlier(stage));
     }
 
     fn finish_if_complete(&mut self, key: &str) {
@@ -308,6 +315,9 @@ impl Scheduler {
         if stage.is_complete() {
             (stage.finished, stage.has_changed) = (stage.decided, true);
             stage.offers.clear();
+            if stage.failures == 0 && self.rounds.finish(key) {
+                self.discard_old_rounds();
+            }
         }
         if decides && self.finishes.is_multiple_of(COMPACTION_STAGES) {
             let is_past = |other: &str| other != key && self.stages.get(other).is_none_or(Stage::is_final);
@@ -394,6 +404,7 @@ impl Scheduler {
                 is_closing: extension.is_closing,
                 is_stuck: extension.is_stuck,
                 hung: extension.hung,
+                nearby: extension.nearby,
                 fractions: extension.fractions,
                 unsaved_ms,
                 program,

@@ -6,12 +6,25 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The last round of a scope. A loop in this round needs no entry once the round's outcome is archived, because the
 /// archive proves that the loop has reached it. Finished scopes therefore do not accumulate in the scheduler.
 pub const IMPLIED_ROUND: u64 = 3;
+/// The round in which a finished loop stores its result again. Once that is done, all other rounds are discarded.
+pub const FINAL_ROUND: u64 = 1 << 62;
 /// The last component of the key of the stage that stores a round's outcome.
 pub const OUTCOME_STAGE: &str = "state";
 
+/// What precedes the displayed names of a round's stages. Users count the steps from 0.
+pub fn title_of_round(title: &str, round: u64) -> String {
+    match round {
+        0 => format!("{title} initial "),
+        FINAL_ROUND => format!("{title} final "),
+        _ => format!("{title}[{}] ", round - 1),
+    }
+}
+
 /// The round that a loop has reached at least, according to the archives.
 fn implied_round(id: &str, is_archived: &dyn Fn(&str) -> bool) -> Option<u64> {
-    is_archived(&format!("{id}@{IMPLIED_ROUND}/{OUTCOME_STAGE}")).then_some(IMPLIED_ROUND)
+    [FINAL_ROUND, IMPLIED_ROUND]
+        .into_iter()
+        .find(|round| is_archived(&format!("{id}@{round}/{OUTCOME_STAGE}")))
 }
 
 /// The loops that contain a stage or value, outermost first, each with the round.
@@ -74,10 +87,10 @@ impl LoopRounds {
                 let prefix = format!("{id}@");
                 self.0.range(prefix.clone()..).next().is_some_and(|(inner, _)| inner.starts_with(&prefix))
             };
-            **round == IMPLIED_ROUND
-                && swept.current(id) == IMPLIED_ROUND
+            matches!(**round, IMPLIED_ROUND | FINAL_ROUND)
+                && swept.current(id) == **round
                 && !has_inner()
-                && implied_round(id, is_archived).is_some()
+                && implied_round(id, is_archived) == Some(**round)
         });
         for id in Vec::from_iter(implied.map(|(id, _)| id.clone())) {
             self.0.remove(&id);
@@ -108,18 +121,31 @@ impl LoopRounds {
         self.0.retain(|id, _| current.0.contains_key(id));
     }
 
+    /// Records that a stage has its outcome. Returns whether that ends a loop, and discards its other rounds.
+    pub(super) fn finish(&mut self, key: &str) -> bool {
+        let Some((id, FINAL_ROUND)) = rounds_in(key).last() else { return false };
+        self.0.insert(id.to_owned(), FINAL_ROUND);
+        self.forget_discarded();
+        true
+    }
+
+    fn forget_discarded(&mut self) {
+        let before = self.clone();
+        self.0.retain(|id, _| before.discarded(id).is_none());
+    }
+
     /// Records that a stage was opened. Returns whether that discards a round.
     pub(super) fn enter(&mut self, key: &str, is_archived: &dyn Fn(&str) -> bool) -> bool {
         let mut has_discarded = false;
         for (id, round) in rounds_in(key) {
-            if round > self.current_or_implied(id, is_archived) {
+            // Until the final round has its outcome, only the round before it has the loop's result.
+            if round != FINAL_ROUND && round > self.current_or_implied(id, is_archived) {
                 self.0.insert(id.to_owned(), round);
                 has_discarded |= round > 1;
             }
         }
         if has_discarded {
-            let before = self.clone();
-            self.0.retain(|id, _| before.discarded(id).is_none());
+            self.forget_discarded();
         }
         has_discarded
     }

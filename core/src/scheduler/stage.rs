@@ -138,6 +138,7 @@ pub(super) struct Offer {
     pub(super) is_closing: bool,
     pub(super) is_stuck: bool,
     pub(super) hung: TaskSet,
+    pub(super) nearby: TaskSet,
     pub(super) fractions: BTreeMap<u32, TaskFraction>,
     pub(super) unsaved_ms: u64,
     pub(super) program: u64,

@@ -8,6 +8,7 @@
 //! alone, and still finds the actor: those that leave hand over what only they have.
 
 mod departure;
+mod large_result;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -37,7 +38,7 @@ use crate::job::verdict::{
     AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, ResultWait, RunVerdict,
 };
 use crate::job::{Job, JobError, Worker};
-use crate::limits::{JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD, MAX_MESSAGE_BYTES};
+use crate::limits::{JOB_LINGER, JOB_POLL, JOB_WAIT_TOLD};
 use crate::peer::Peer;
 use crate::peer::job_host::{JobMember, WaitCause};
 use crate::report::BlockerKind;
@@ -45,9 +46,6 @@ use crate::util::lock::lock;
 
 /// There is one job in a cluster.
 pub(super) const KEY: &str = "job";
-
-/// A result travels in one message, together with a few other fields.
-const MAX_RESULT_BYTES: usize = MAX_MESSAGE_BYTES - 1024;
 
 /// How far this process is on its way out of the job.
 #[derive(Default)]
@@ -314,19 +312,11 @@ impl Job {
     /// - The error of a stage whose inputs differ from the job's. If no running process of the same program has started
     ///   that stage, there are three exceptions: in a job's only process, during a rolling upgrade, and if the
     ///   program has called [`Job::revise`] and run the stage again, outside any loop or scope.
-    /// - [`JobError::Codec`] if the final result has a different type, or if `result` does not fit into a message
-    ///   (almost 16 MiB) and the job has several processes.
+    /// - [`JobError::Codec`] if the final result has a different type, or if `result` exceeds 2 GiB.
     pub async fn finish<R: Serialize + DeserializeOwned>(&self, result: R) -> Result<R, JobError> {
         self.inner.scope.check_no_error_unresolved()?;
-        let result = ByteBuf::from(encode_verified(result)?);
-        // The host of the ending would accept it, and no other process could ever receive it.
-        if result.len() > MAX_RESULT_BYTES && self.host().member_count() > 1 {
-            return Err(JobError::Codec(format!(
-                "the job is not finished, because its result has {} bytes and the limit is {MAX_RESULT_BYTES}; every \
-                 process has the results of the stages, so pass a summary to `finish`, and resume the job",
-                result.len()
-            )));
-        }
+        let result = encode_verified(result)?;
+        let result = self.proposal_for(result).boxed().await?;
         self.inner.scope.warn_of_stopped_stream();
         decode(self.end_with(Some(result)).await?)
     }
@@ -384,6 +374,7 @@ impl Job {
             match verdict {
                 RunVerdict::Finished(agreed, by) => {
                     drop(idleness);
+                    let agreed = self.resolve_result(agreed).await?;
                     self.save_result().await?;
                     self.announce_versions(by);
                     // This only logs a warning, which must not hold back the result if the cluster is gone.

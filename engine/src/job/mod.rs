@@ -110,7 +110,9 @@ pub(crate) use progress::progress_provider;
 pub use settings::Settings;
 #[cfg(feature = "job")]
 pub use tasks::CommandEvent;
-pub use tasks::{ContextError, Map, Parameters, Results, ReusePreview, Stored, Task, TaskError};
+pub use tasks::{
+    BytesWriter, ContextError, Map, Parameters, Results, ReusePreview, Stored, StoredBytes, Task, TaskError,
+};
 pub use topic::Topic;
 
 use crate::error::CallError;

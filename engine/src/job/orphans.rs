@@ -68,6 +68,7 @@ impl LoggedValues<'_> {
         match what {
             "result" | "added" => !self.keys.contains(key),
             "stored" | "stored-refs" => self.winners.get(&task).is_some_and(|winner| *winner != origin),
+            streamed if streamed.starts_with(values::STREAMED) => self.winners.get(&task) != Some(&origin),
             progress => {
                 progress.strip_prefix('p').is_some_and(|number| number.parse::<u32>().is_ok())
                     && !self.keys.contains(key)

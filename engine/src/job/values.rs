@@ -21,9 +21,13 @@ use crate::peer::Peer;
 use crate::peer::job_host::VALUE_KIND;
 
 /// The size of a part, in bytes. This is part of the stored format.
-const PART_BYTES: u64 = 4 << 20;
+pub(super) const PART_BYTES: u64 = 4 << 20;
 /// The number of parts of one value that are transferred concurrently.
-const PARTS_IN_FLIGHT: usize = 3;
+pub(super) const PARTS_IN_FLIGHT: usize = 3;
+/// The maximum size of a value that is written in pieces. Each of its parts is an entry of the directory.
+pub(super) const MAX_VALUE_BYTES: u64 = 4 << 40;
+/// Precedes the number of such a value among those of its attempt, in its key. This is part of the stored format.
+pub(super) const STREAMED: &str = "stored-bytes-";
 
 /// These name the calls in a blocker.
 pub(super) const WRITE: &str = "a write of the job's data";
@@ -44,8 +48,8 @@ pub(super) fn part_id(key: &str, number: u64) -> Result<ActorId, CallError> {
 }
 
 /// The numbers of the parts that a range touches.
-fn parts(value: &ValueRef) -> Range<u64> {
-    let end = value.offset.saturating_add(value.len).min(MAX_CHECKPOINT_BYTES as u64);
+pub(super) fn parts(value: &ValueRef) -> Range<u64> {
+    let end = value.offset.saturating_add(value.len).min(MAX_VALUE_BYTES);
     value.offset / PART_BYTES..end.div_ceil(PART_BYTES)
 }
 
@@ -87,7 +91,7 @@ fn put_parts(
 }
 
 /// Does nothing if the part exists.
-async fn put_part(
+pub(super) async fn put_part(
     peer: &Peer,
     key: &str,
     number: u64,
@@ -105,8 +109,11 @@ async fn put_part(
 pub(super) fn get<'a>(peer: &'a Peer, value: &'a ValueRef) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
     async move {
         let invalid = || CallError::executed(Reason::Codec(format!("{} has no such range", value.key)));
-        let end = value.offset.checked_add(value.len).filter(|end| *end <= MAX_CHECKPOINT_BYTES as u64);
-        let end = end.ok_or_else(invalid)?;
+        let end = value.offset.checked_add(value.len).filter(|end| *end <= MAX_VALUE_BYTES);
+        let end = end.filter(|_| value.len <= MAX_CHECKPOINT_BYTES as u64).ok_or_else(invalid)?;
+        if value.len == 0 {
+            return Ok(vec![]);
+        }
         let read = |number: u64| {
             let within = |offset: u64| offset.saturating_sub(number * PART_BYTES).min(PART_BYTES);
             read_part(peer, &value.key, number, within(value.offset)..within(end)).boxed()
@@ -120,6 +127,14 @@ pub(super) fn get<'a>(peer: &'a Peer, value: &'a ValueRef) -> BoxFuture<'a, Resu
         if bytes.len() as u64 == value.len { Ok(bytes) } else { Err(invalid()) }
     }
     .boxed()
+}
+
+/// Like [`get`], if the bytes are in this process's memory.
+pub(super) fn get_cached(peer: &Peer, value: &ValueRef) -> Option<Vec<u8>> {
+    let (part, start) = (part_id(&value.key, value.offset / PART_BYTES).ok()?, value.offset % PART_BYTES);
+    let end = start.checked_add(value.len).filter(|end| *end <= PART_BYTES)?;
+    Some(peer.job_host().cached_value(&part, &(start..end))?.concat())
+        .filter(|it| it.len() as u64 == value.len)
 }
 
 /// Reads a value that has a single part, of any length.

@@ -13,10 +13,10 @@ use super::crew::{Crew, cluster_in};
 use crate::support::bulk::noise;
 use crate::support::*;
 
-const VALUES: &str = "standin.value";
+pub const VALUES: &str = "standin.value";
 
 /// Stores `noise(n, length)` for each `n` below `count`.
-async fn store(job: &Job, count: u64, length: usize) -> Result<Vec<Stored<ByteBuf>>, JobError> {
+pub async fn store(job: &Job, count: u64, length: usize) -> Result<Vec<Stored<ByteBuf>>, JobError> {
     let stage = job.run_async("store", 0..count, move |n, task| async move {
         sleep(Duration::from_millis(50)).await;
         Ok(task.store(&noise(n, length))?)
@@ -24,7 +24,7 @@ async fn store(job: &Job, count: u64, length: usize) -> Result<Vec<Stored<ByteBu
     stage.concurrency(1).await
 }
 
-async fn assert_intact(job: &Job, handles: &[Stored<ByteBuf>], length: usize) {
+pub async fn assert_intact(job: &Job, handles: &[Stored<ByteBuf>], length: usize) {
     for (handle, n) in handles.iter().zip(0..) {
         assert!(job.fetch(handle).await.unwrap() == noise(n, length), "value {n} differs");
     }

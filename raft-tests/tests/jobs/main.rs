@@ -22,6 +22,7 @@ mod lifecycle;
 mod long_tasks;
 mod losses;
 mod progress;
+mod progress_budget;
 mod records;
 mod refusals;
 mod releasing;
@@ -40,6 +41,8 @@ mod swaps;
 mod task_failures;
 mod topics;
 mod trial;
+mod value_copies;
+mod value_lifetimes;
 mod values;
 
 use raft_tests::support;

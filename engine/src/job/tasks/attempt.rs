@@ -13,6 +13,8 @@ use crate::job::scheduler::messages::{Assignment, ValueRef};
 use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::grace::SaveActivity;
+use crate::job::tasks::input_values::InputValues;
+use crate::job::tasks::inputs::AnyInputs;
 use crate::job::tasks::resources::ResourceLease;
 use crate::job::tasks::runner::AttemptId;
 use crate::job::tasks::saves::ProgressValue;
@@ -47,6 +49,9 @@ pub(super) struct TaskAttempt {
     /// For how long this process had been paused in total at that time.
     pub(super) stalled_before: Duration,
     pub(super) cores: u16,
+    /// The stage's inputs, if this task fetches the values of its handles when it reads them.
+    pub(super) blocking_inputs: Option<Arc<dyn AnyInputs>>,
+    pub(super) save_interval: Option<Duration>,
     pub(super) slots: Arc<BTreeMap<String, Vec<u16>>>,
     /// Keeps those units reserved after the attempt was abandoned, for as long as its function runs.
     pub(super) abandoned_lease: OnceLock<ResourceLease>,
@@ -85,20 +90,35 @@ pub(super) struct AttemptData {
     /// Until when no progress is sent. Infinite while large progress is being stored.
     pub(super) next_send: Mono,
     pub(super) fraction: Option<FractionTrend>,
-    /// The values of the handles in the task's input.
-    pub(super) fetched: BTreeMap<ValueRef, Arc<Vec<u8>>>,
-    /// Whether those values or the progress are being fetched.
-    pub(super) is_fetching: bool,
+    pub(super) inputs: InputValues,
+    /// The number of waits for values or for the progress, and when the first of them began.
+    waits: u32,
+    waiting_since: Mono,
     /// When the timeout starts to count, if fetching or a pause has postponed that.
     pub(super) timed_from: Mono,
     pub(super) discounted_pauses: u32,
     /// The values that the task has stored, one after the other.
     pub(super) stored: Vec<u8>,
-    /// The handles within those values.
+    /// What the task's writers have written so far.
+    pub(super) written: Vec<ValueRef>,
+    /// The handles within the stored values.
     pub(super) references: ReferenceList,
     pub(super) spawned: AddedInputs,
     /// Progress that is newer than `progress`, and that only this attempt can restore.
     pub(super) local_progress: Option<Bytes>,
+}
+
+pub(super) struct TimeoutPause<'a>(&'a TaskAttempt);
+
+impl Drop for TimeoutPause<'_> {
+    fn drop(&mut self) {
+        let (now, mut data) = (self.0.now(), lock(&self.0.data));
+        // An attempt that has ended has been reset.
+        data.waits = data.waits.saturating_sub(1);
+        if data.waits == 0 {
+            data.timed_from = now.min(self.0.started.max(data.timed_from) + now.since(data.waiting_since));
+        }
+    }
 }
 
 impl AttemptData {
@@ -128,7 +148,22 @@ impl TaskAttempt {
     /// When the attempt times out. Waiting for its data does not count.
     pub(super) fn expiry(&self, timeout: Duration) -> Option<Mono> {
         let data = lock(&self.data);
-        (!data.is_fetching).then(|| self.started.max(data.timed_from) + timeout)
+        (data.waits == 0).then(|| self.started.max(data.timed_from) + timeout)
+    }
+
+    /// Stops the clock of the timeout until the returned value is dropped.
+    pub(super) fn pause_timeout(&self) -> TimeoutPause<'_> {
+        let mut data = lock(&self.data);
+        if data.waits == 0 {
+            data.waiting_since = self.now();
+        }
+        data.waits += 1;
+        TimeoutPause(self)
+    }
+
+    /// Whether one of these handles has a value that exists only if this attempt succeeds.
+    pub(super) fn has_stored_any(&self, handles: &[ValueRef]) -> bool {
+        handles.iter().any(|handle| handle.key.starts_with(&self.key("stored")))
     }
 
     /// Postpones the timeout for a wait that the library causes.

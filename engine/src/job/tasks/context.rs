@@ -10,12 +10,13 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::CallError;
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::fraction::FractionTrend;
 use crate::job::tasks::saves;
-use crate::job::tasks::stored::{Stored, append_value, collect_handles};
-use crate::job::{JobError, codec};
+use crate::job::tasks::stored::{Stored, append_value, collect_handles, why_gone};
+use crate::job::{JobError, codec, values};
 use crate::limits::MAX_CHECKPOINT_BYTES;
 use crate::util::lock::lock;
 
@@ -120,8 +121,27 @@ pub struct ContextError {
 }
 
 impl ContextError {
-    fn permanent(why: impl fmt::Display) -> Self {
+    pub(super) fn permanent(why: impl fmt::Display) -> Self {
         Self { message: why.to_string(), is_permanent: true }
+    }
+
+    /// A value could not be read or written.
+    pub(super) fn of_value(error: CallError) -> Self {
+        if values::is_gone(&error) {
+            Self::permanent(why_gone(&error))
+        } else {
+            Self::cancelled(&error.to_string())
+        }
+    }
+
+    pub(super) fn unless_cancelled(attempt: &TaskAttempt) -> Result<(), Self> {
+        match attempt.observe_cancellation() {
+            None => Ok(()),
+            Some(Cancellation::TimedOut) => Err(Self::cancelled("the attempt has timed out")),
+            Some(Cancellation::Revoked | Cancellation::Closing | Cancellation::CallsLost) => {
+                Err(Self::cancelled("the attempt was cancelled"))
+            }
+        }
     }
 
     fn cancelled(why: &str) -> Self {
@@ -192,8 +212,7 @@ impl<T> Task<T> {
         Self { attempt: attempt.clone(), input: PhantomData }
     }
 
-    #[cfg(feature = "job")]
-    pub(super) fn execution(&self) -> &TaskAttempt {
+    pub(super) fn execution(&self) -> &Arc<TaskAttempt> {
         &self.attempt
     }
 
@@ -233,13 +252,7 @@ impl<T> Task<T> {
     /// Fails if the task should stop. Propagate the error with `?`. Any value that the task returns afterwards is
     /// discarded.
     pub fn check(&self) -> Result<(), ContextError> {
-        match self.attempt.observe_cancellation() {
-            None => Ok(()),
-            Some(Cancellation::TimedOut) => Err(ContextError::cancelled("the attempt has timed out")),
-            Some(Cancellation::Revoked | Cancellation::Closing | Cancellation::CallsLost) => {
-                Err(ContextError::cancelled("the attempt was cancelled"))
-            }
-        }
+        ContextError::unless_cancelled(&self.attempt)
     }
 
     /// Reports which fraction of the whole task is done, from 0 to 1, for the progress bar and the time left. Other
@@ -281,12 +294,14 @@ impl<T> Task<T> {
     /// Saves the task's progress, so that a later attempt can [restore](Task::restore) it.
     ///
     /// This is cheap enough for an inner loop. It does not wait for the network: the newest progress is replicated in
-    /// the background twice a second, and when the attempt fails or its process shuts down. If encoding would take
+    /// the background up to twice a second, and when the attempt fails or its process shuts down. If encoding would take
     /// more than 2% of the task's time, some calls are skipped: after a call that took 0.2 seconds, those of the next
     /// 10 seconds. No call is skipped once the task should stop. [`Task::force_save`] never skips.
     ///
-    /// Replication takes at most about 25% of the time, and sends only the changed chunks of large progress. With more
-    /// than 33 machines, its interval grows to at most 1.5 seconds.
+    /// Replication sends only the changed chunks of large progress, and takes at most about 25% of the time. Its budget
+    /// is 64 KiB per second and task, for all copies together. To stay within that, its interval grows to a tenth of
+    /// the attempt's age, and to five minutes at most. [`Map::save_interval`](crate::job::Map::save_interval) replaces
+    /// this budget. With more than 33 machines, the shortest interval grows to at most 1.5 seconds.
     ///
     /// # Errors
     /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
@@ -341,7 +356,7 @@ impl<T> Task<T> {
     ) -> Result<(), ContextError> {
         let (attempt, begun) = (&self.attempt, self.attempt.now());
         let (bytes, handles) = collect_handles(encode);
-        if handles.iter().any(|handle| handle.key == attempt.key("stored")) {
+        if attempt.has_stored_any(&handles) {
             return Err(ContextError::permanent(
                 "saved progress cannot contain a handle from `store`, whose value exists only after the task has \
                  succeeded; save the value itself",
@@ -399,20 +414,32 @@ impl<T> Task<T> {
         Ok(Stored { location: ValueRef { key, offset, len }, value: PhantomData })
     }
 
-    /// Reads the value of a handle in this task's input. The value was fetched before the task started.
+    /// Reads the value of a handle in this task's input.
+    ///
+    /// A blocking task fetches the value now, which does not count towards its timeout, and the following ones too if
+    /// it reads its handles in order. An async task cannot wait here, and neither can one in a simulation, so all values
+    /// of its input are fetched before it starts. [`Map::fetch_on_demand`](crate::job::Map::fetch_on_demand) avoids that.
     ///
     /// Each process caches 64 MiB of values, and machines that have just read a large one pass it on to others.
     ///
     /// # Errors
-    /// Fails if the handle is not part of the input.
+    /// Fails if the handle is not part of the input, or if the task should stop. If the value no longer exists, the task
+    /// fails even if it ignores the error.
     pub fn read<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
-        let bytes = lock(&self.attempt.data).fetched.get(&handle.location).cloned().ok_or_else(|| {
-            ContextError::permanent(
-                "a task can read only the handles in its input; put the handle there, or let the task capture the \
-                 value that `Job::fetch` returns",
-            )
-        })?;
-        codec::decode(&bytes).map_err(ContextError::permanent)
+        codec::decode(&self.attempt.read_input(&handle.location)?).map_err(ContextError::permanent)
+    }
+
+    /// Fetches the value of any handle. The wait does not count towards the task's timeout.
+    ///
+    /// # Errors
+    /// Fails if the value no longer exists, or if this process has left the job.
+    pub async fn fetch<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
+        codec::decode(&self.fetch_bytes(&handle.location).await?).map_err(ContextError::permanent)
+    }
+
+    pub(super) async fn fetch_bytes(&self, value: &ValueRef) -> Result<Vec<u8>, ContextError> {
+        let _waiting = self.attempt.pause_timeout();
+        values::get(&self.attempt.peer, value).await.map_err(ContextError::of_value)
     }
 }
 
@@ -432,7 +459,7 @@ impl<T: Serialize + DeserializeOwned> Task<T> {
         // Inputs are compared in this form, so it is the one to check.
         let (bytes, handles) = collect_handles(|| codec::encode_unchecked(&input));
         let bytes = bytes.map_err(ContextError::permanent)?;
-        let has_own_handle = handles.iter().any(|handle| handle.key == self.attempt.key("stored"));
+        let has_own_handle = self.attempt.has_stored_any(&handles);
         codec::decode::<T>(&bytes).map_err(ContextError::permanent)?;
         let mut data = lock(&self.attempt.data);
         if data.spawned.bytes() + bytes.len() > MAX_SPAWNED_BYTES {

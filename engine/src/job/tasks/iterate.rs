@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::job::scheduler::IMPLIED_ROUND;
 use crate::job::scheduler::messages::ValueRef;
+use crate::job::scheduler::{FINAL_ROUND, IMPLIED_ROUND};
 use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::inputs::StageInputs;
 use crate::job::tasks::plan::{ActiveStage, StagePlan, TaskBody};
-use crate::job::tasks::reader::standing;
+use crate::job::tasks::reader::{StageStanding, standing};
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::reuse;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
@@ -64,7 +64,7 @@ impl Job {
     /// stored too, so it may be random. To start again from another one, call [`Job::revise`] before the loop.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
-    /// round, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its
+    /// round or when the loop ends, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its
     /// [handle](crate::job::Stored), directly or within another stored value. Start stages in the step's own future,
     /// not in another tokio task: a process that has skipped rounds cannot identify such a stage, and gets an error.
     /// The log warns of it. If that tokio task is older than the loop, the stage is detected only if the step does
@@ -100,7 +100,23 @@ impl Job {
         &self,
         name: &str,
         initial: S,
+        step: impl FnMut(u64, S) -> F,
+    ) -> Result<R, JobError>
+    where
+        S: Serialize + DeserializeOwned,
+        R: Serialize + DeserializeOwned,
+        F: Future<Output = Result<ControlFlow<R, S>, JobError>>,
+    {
+        self.run_loop(name, initial, step, true).await
+    }
+
+    /// If the last rounds leave data, the result is stored again in the final round, which discards them.
+    async fn run_loop<S, R, F>(
+        &self,
+        name: &str,
+        initial: S,
         mut step: impl FnMut(u64, S) -> F,
+        leaves_data: bool,
     ) -> Result<R, JobError>
     where
         S: Serialize + DeserializeOwned,
@@ -115,13 +131,19 @@ impl Job {
         let initial = Arc::new(codec::encode_verified(RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
-        let (mut losses, mut failures) = (0, 0);
+        let (mut losses, mut failures, mut has_stepped) = (0, 0, false);
         loop {
             let state = match codec::decode::<RoundOutcome<S, R>>(&outcome)
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
                 Ok(state) => state,
-                Err(result) => return self.end_loop(&name, round, None).await.map(|()| result),
+                Err(result) => {
+                    if leaves_data && round != FINAL_ROUND {
+                        let (_, handles) = collect_handles(|| codec::encode_unchecked(&result));
+                        round = self.finalize_loop(&name, round, outcome, handles, has_stepped).await?;
+                    }
+                    return self.end_loop(&name, round, None).await.map(|()| result);
+                }
             };
             let next = OpenRound(name.0.round(round + 1)?);
             let stepped = self.with_durable_calls(losses, Box::pin(async { step(round, state).await }));
@@ -169,6 +191,7 @@ impl Job {
                 _ => None,
             };
             drop(next);
+            has_stepped = agreed.is_some();
             (round, outcome) = match agreed {
                 Some(agreed) => (round + 1, agreed),
                 None => self.join_loop(&name, &initial).await?,
@@ -230,7 +253,7 @@ impl Job {
                 })
             }
         };
-        self.iterate(name, None, step).await
+        self.run_loop(name, None, step, false).await
     }
 
     /// Gives a loop the key of an earlier one with the same parameters, or a new one. To the rules of reuse, a loop is
@@ -286,6 +309,37 @@ impl Job {
             calls.confirm().await.inspect_err(note_loss)?;
         }
         Ok(flow)
+    }
+
+    /// Stores a loop's result in its final round, and returns the round in which the loop ends.
+    ///
+    /// A replay does not begin that round. An earlier release has ended the loop without it, and concurrent branches
+    /// must continue in the same order as they did then.
+    fn finalize_loop<'a>(
+        &'a self,
+        name: &'a InProgress,
+        last_round: u64,
+        outcome: Vec<u8>,
+        handles: Vec<ValueRef>,
+        has_stepped: bool,
+    ) -> BoxFuture<'a, Result<u64, JobError>> {
+        async move {
+            if !self.host().has_declared_stages() || self.inner.stages.outcome.get().is_some() {
+                return Ok(last_round);
+            }
+            let round = OpenRound(name.0.round(FINAL_ROUND)?);
+            if !has_stepped {
+                let (key, turn) =
+                    (name.0.outcome(round.0.clone()).0.key.clone(), self.inner.stages.turns.enter_first());
+                let found =
+                    turn.awaiting(standing(self.peer(), &key)).await.map_err(|error| self.explain(error))?;
+                if found == StageStanding::Absent {
+                    return Ok(last_round);
+                }
+            }
+            self.agree(name, &round, Some(Arc::new(outcome)), handles).await.map(|_| FINAL_ROUND)
+        }
+        .boxed()
     }
 
     /// Holds back a loop's end like that of a stage, so that concurrent branches continue alike in all processes.

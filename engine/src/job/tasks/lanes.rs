@@ -19,15 +19,14 @@ use crate::job::scheduler::messages::{Assignment, TaskFraction, ValueRef};
 use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::tasks::allocation::{LaneDemand, LaneLimit, LaneSupply, ShortageCause};
 use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
-use crate::job::tasks::context::TaskError;
+use crate::job::tasks::context::{ContextError, TaskError};
 use crate::job::tasks::plan::{ActiveStage, TaskBody, TaskOutput};
 use crate::job::tasks::priority;
 use crate::job::tasks::resources::{ResourceLease, ResourceShare};
 use crate::job::tasks::runner::{LaneLoad, ProcessLoad, RunningAttempt};
 use crate::job::tasks::scope::IN_TASK;
-use crate::job::tasks::stored::why_gone;
 use crate::job::{codec, values};
-use crate::task::{run_detached, whole_panic_text};
+use crate::task::{is_simulated, run_detached, whole_panic_text};
 use crate::util::lock::lock;
 
 /// The outcome of a task that ran for at least the first duration is held back for at most the second.
@@ -245,6 +244,8 @@ impl TaskLanes {
             started: self.now(),
             stalled_before: self.stage.peer.job_host().stalled(),
             cores: self.stage.cores(),
+            blocking_inputs: self.can_block().then(|| self.stage.plan.inputs.clone()),
+            save_interval: self.stage.plan.save_interval,
             slots: lane.resources.slots.clone(),
             abandoned_lease: Default::default(),
             cancelled: Default::default(),
@@ -264,6 +265,8 @@ impl TaskLanes {
         let Some(attempt) = lane.current.take() else { return };
         let neighbours = (lane.alone_before != Some(next_lane)).then_some(others);
         let is_complete = !attempt.has_seen_cancellation.load(Ordering::Acquire);
+        let unread = std::mem::take(&mut lock(&attempt.data).inputs).failure;
+        let output = output.map(|output| unread.map_or(output, |error| Err(error.into())));
         let end = match (attempt.cancellation(), output) {
             (Some(Cancellation::TimedOut), _) => {
                 let limit = self.stage.plan.timeout.unwrap_or_default();
@@ -274,7 +277,7 @@ impl TaskLanes {
             _ => AttemptEnd::Stopped,
         };
         let end = self.adapt_limit(end, attempt.task(), neighbours);
-        let mut data = lock(&attempt.data);
+        let data = lock(&attempt.data);
         let has_advanced = data.sent.is_some() || data.has_unsent_progress();
         match &end {
             AttemptEnd::Done(_) => lane.resources.note_success(),
@@ -283,7 +286,6 @@ impl TaskLanes {
             }
             AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
         }
-        data.fetched.clear();
         let bytes = match &end {
             AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned.bytes(),
             _ => 0,
@@ -392,18 +394,30 @@ impl TaskLanes {
             let output = with_whole_panic(
                 attempt.calls.run_blocking(|| catch_unwind(AssertUnwindSafe(|| body(&attempt)))),
             );
-            let is_ready = |next: &Arc<TaskAttempt>| {
-                next.assignment.progress.is_none() && !self.stage.plan.inputs.has_handles()
-            };
+            let is_ready =
+                |next: &Arc<TaskAttempt>| next.assignment.progress.is_none() && !self.fetches_first();
             let Some(next) = self.end_and_continue(id, Some(output)).filter(is_ready) else { return };
             attempt = next;
         }
     }
 
-    /// Fetches the task's saved progress, and the values of the handles in its input.
+    /// Whether a task can wait for a value in `Task::read`. A simulation has a single thread.
+    fn can_block(&self) -> bool {
+        matches!(*self.stage.plan.body, TaskBody::Blocking(_)) && !is_simulated()
+    }
+
+    /// Whether the values of a task's handles are fetched before it starts.
+    fn fetches_first(&self) -> bool {
+        let plan = &self.stage.plan;
+        let is_on_demand = plan.fetches_on_demand && matches!(*plan.body, TaskBody::Async(_));
+        plan.inputs.has_handles() && !is_on_demand && !self.can_block()
+    }
+
+    /// Fetches the task's saved progress, and the values that it cannot fetch itself.
     async fn prepare(&self, attempt: &TaskAttempt) -> Result<(), TaskError> {
         let ActiveStage { peer, plan, .. } = &*self.stage;
-        lock(&attempt.data).is_fetching = attempt.assignment.progress.is_some() || plan.inputs.has_handles();
+        let pause =
+            (attempt.assignment.progress.is_some() || self.fetches_first()).then(|| attempt.pause_timeout());
         if let Some(progress) = attempt.assignment.progress.clone() {
             match values::resolve(peer, progress).await {
                 Ok(stored) => {
@@ -427,16 +441,13 @@ impl TaskLanes {
         let fetch = |handle: ValueRef| {
             async move { values::get(peer, &handle).await.map(|bytes| (handle, Arc::new(bytes))) }.boxed()
         };
-        let fetches =
-            Vec::from_iter(BTreeSet::from_iter(plan.inputs.handles(attempt.task())).into_iter().map(fetch));
-        match stream::iter(fetches).buffer_unordered(FETCHES_IN_FLIGHT).try_collect().await {
-            Ok(fetched) => lock(&attempt.data).fetched = fetched,
-            Err(error) if values::is_gone(&error) => return Err(TaskError::permanent(why_gone(&error))),
-            Err(error) => return Err(error.into()),
-        }
-        let mut data = lock(&attempt.data);
-        if std::mem::take(&mut data.is_fetching) && plan.timeout.is_some() {
-            data.timed_from = attempt.now();
+        let mut handles = if self.fetches_first() { plan.inputs.handles(attempt.task()) } else { vec![] };
+        handles.retain(|handle| !handle.key.contains(values::STREAMED));
+        let fetches = Vec::from_iter(BTreeSet::from_iter(handles).into_iter().map(fetch));
+        let fetched = stream::iter(fetches).buffer_unordered(FETCHES_IN_FLIGHT).try_collect().await;
+        lock(&attempt.data).inputs.fetched = fetched.map_err(ContextError::of_value)?;
+        if pause.is_some() && plan.timeout.is_some() {
+            drop(pause);
             self.changed.notify_one();
         }
         Ok(())

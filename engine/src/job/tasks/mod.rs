@@ -1,7 +1,7 @@
 //! Stages of tasks, as one process takes part in them.
 //!
-//! - `map`, `results`, `iterate`, `context`, `command` and `stored` are the API.
-//! - `scope` names the stages, and `inputs` holds their inputs.
+//! - `map`, `results`, `iterate`, `context`, `command`, `stored`, `stored_bytes` and `release` are the API.
+//! - `scope` names the stages, `inputs` holds their inputs, and `input_values` fetches the handles in those.
 //! - `allocation` divides this machine's cores and resources among the stages, and `resources` applies its decisions.
 //! - `turns` and `catch_up` order concurrent stages, so that their names are numbered alike in all processes.
 //!   `starts`, `claim` and `delegation` detect the cases in which that fails.
@@ -24,6 +24,7 @@ mod fetch;
 mod finished;
 mod fraction;
 mod grace;
+mod input_values;
 mod inputs;
 mod iterate;
 mod lanes;
@@ -34,6 +35,7 @@ mod plan;
 mod priority;
 mod publish;
 mod reader;
+mod release;
 mod resources;
 mod results;
 mod reuse;
@@ -42,6 +44,7 @@ mod saves;
 mod scope;
 mod starts;
 mod stored;
+mod stored_bytes;
 mod turns;
 
 use standin_core::allocation;
@@ -58,3 +61,4 @@ pub(super) use reuse::CurrentRun;
 pub use reuse::{Parameters, ReusePreview};
 pub(super) use scope::StageScope;
 pub use stored::Stored;
+pub use stored_bytes::{BytesWriter, StoredBytes};

@@ -78,6 +78,8 @@ pub(super) struct StagePlan {
     pub(super) max_crashes: Option<u32>,
     pub(super) timeout: Option<Duration>,
     pub(super) grace: Option<Duration>,
+    pub(super) save_interval: Option<Duration>,
+    pub(super) fetches_on_demand: bool,
     pub(super) concurrency: Option<usize>,
     pub(super) needs: ResourceNeeds,
     /// What each task has declared, or 0.
@@ -113,6 +115,8 @@ impl StagePlan {
             max_crashes: None,
             timeout: None,
             grace: None,
+            save_interval: None,
+            fetches_on_demand: false,
             concurrency: None,
             needs: BTreeMap::new(),
             cores: 0,
@@ -153,6 +157,8 @@ impl StagePlan {
 /// What a process remembers from one stage to the next.
 #[derive(Default)]
 pub(crate) struct StageMemory {
+    /// The keys of the values that the program has fetched in its main flow.
+    pub(super) fetched_keys: Mutex<BTreeSet<String>>,
     pub(super) has_announced_reuse: AtomicBool,
     /// Until this is set, the process has only replayed finished stages.
     pub(super) has_joined_open_stage: AtomicBool,

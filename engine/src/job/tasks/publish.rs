@@ -129,6 +129,14 @@ fn note(attempt: &TaskAttempt, end: &AttemptEnd, took: Duration) -> Option<Attem
     })
 }
 
+/// Deletes what the writers of an unsuccessful attempt have stored, because a retry needs that space.
+fn delete_written(attempt: &TaskAttempt) {
+    let (peer, written) = (attempt.peer.clone(), lock(&attempt.data).written.clone());
+    if !written.is_empty() {
+        attempt.peer.job_host().spawn_control(async move { drop(values::delete(&peer, &written).await) });
+    }
+}
+
 /// Publishes attempts that have ended. None of them may still be storing progress.
 pub(super) async fn ended(
     stage: Arc<ActiveStage>,
@@ -145,6 +153,9 @@ pub(super) async fn ended(
         {
             last_saves.push(saves::store(attempt.clone(), last, None).boxed());
         }
+        if !matches!(end, AttemptEnd::Done(_)) {
+            delete_written(&attempt);
+        }
         updates.extend(note(&attempt, &end, took).map(|note| (attempt.clone(), AttemptUpdate::Noted(note))));
         let update = match end {
             AttemptEnd::Stopped => AttemptUpdate::Stopped,
@@ -159,7 +170,8 @@ pub(super) async fn ended(
             }
             AttemptEnd::Done(result) => {
                 let data = std::mem::take(&mut *lock(&attempt.data));
-                let origin = (!data.stored.is_empty() && stage.peer.job_host().keeps_values_on_disk())
+                let has_values = !data.stored.is_empty() || !data.written.is_empty();
+                let origin = (has_values && stage.peer.job_host().keeps_values_on_disk())
                     .then_some(AttemptOrigin { process: stage.worker.incarnation, grant: attempt.grant });
                 if !data.stored.is_empty() {
                     stored.push((attempt.key("stored"), data.stored));

@@ -34,6 +34,11 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(15);
 const MAX_INTERVAL: Duration = Duration::from_millis(1500);
 /// The interval is at least this multiple of the time that a save typically takes.
 const INTERVAL_FACTOR: u32 = 4;
+/// The bytes per second that one task may send, for all copies together.
+const BUDGET_BYTES_PER_SECOND: u64 = 64 << 10;
+/// That budget delays a save by at most this share of the attempt's age, and by at most this time.
+const BUDGET_AGE_SHARE: u32 = 10;
+const MAX_BUDGET_INTERVAL: Duration = Duration::from_mins(5);
 /// A save this soon after a restore may only repeat the restored progress.
 const REPETITION_WINDOW: Duration = Duration::from_secs(60);
 
@@ -219,9 +224,19 @@ pub(super) async fn store(
     };
     let mut data = lock(&attempt.data);
     let took = data.value.confirmations.after(took);
-    (data.next_send, data.sent) = (begun + INTERVAL.max(took * INTERVAL_FACTOR), Some(saved_at));
+    let traffic = data.value.writer.as_ref().map_or(0, |writer| writer.take_traffic());
+    let interval =
+        attempt.save_interval.unwrap_or_else(|| budget_interval(traffic, begun.since(attempt.started)));
+    data.next_send = begun + interval.max(INTERVAL).max(took * INTERVAL_FACTOR);
+    data.sent = Some(saved_at);
     drop(data);
     Ok(vec![(attempt, AttemptUpdate::Saved(payload))])
+}
+
+/// The time from a save that has sent this many bytes to the next one.
+fn budget_interval(traffic: u64, age: Duration) -> Duration {
+    let within_budget = Duration::from_millis(traffic.saturating_mul(1000) / BUDGET_BYTES_PER_SECOND);
+    within_budget.min(age / BUDGET_AGE_SHARE).min(MAX_BUDGET_INTERVAL)
 }
 
 async fn store_version(

@@ -17,7 +17,7 @@ use crate::job::JobError;
 use crate::job::revision::RevisionRace;
 use crate::job::scheduler::messages::SpecExtension;
 use crate::job::scheduler::{
-    ConcurrentStarts, MAX_CONCURRENT_NAMES, MAX_LOOP_DEPTH, NameUses, OUTCOME_STAGE, note_use,
+    ConcurrentStarts, MAX_CONCURRENT_NAMES, MAX_LOOP_DEPTH, NameUses, OUTCOME_STAGE, note_use, title_of_round,
 };
 use crate::job::tasks::catch_up::CatchUpBudget;
 use crate::job::tasks::claim::NameClaim;
@@ -544,10 +544,7 @@ impl StageName {
             observers: self.scope.observers.iter().cloned().chain(observer).collect(),
             loop_records: self.scope.loop_records.iter().chain([&self.concurrent]).cloned().collect(),
             prefix: format!("{}@{round}/", self.key),
-            title: match round.checked_sub(1) {
-                Some(round) => format!("{}[{round}] ", self.title),
-                None => format!("{} initial ", self.title),
-            },
+            title: title_of_round(&self.title, round),
             parent: Some(self.scope.clone()),
             depth: self.scope.depth + 1,
             loop_task: task::try_id(),

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use crate::error::{CallError, Reason};
 use crate::job::scheduler::messages::ValueRef;
 use crate::job::{Job, JobError, codec, values};
+use crate::util::lock::lock;
 
 /// A task's buffer of values grows to at least [`MAPPED_BUFFER_BYTES`] when a further value takes it past this length.
 const SMALL_BUFFER_BYTES: usize = 4 << 20;
@@ -26,6 +27,10 @@ pub struct Stored<T> {
 }
 
 impl<T> Stored<T> {
+    pub(super) fn at(location: ValueRef) -> Self {
+        Self { location, value: PhantomData }
+    }
+
     /// Returns the size of the encoded value, in bytes.
     pub fn bytes(&self) -> u64 {
         self.location.len
@@ -100,7 +105,8 @@ pub(super) fn why_gone(error: &CallError) -> &'static str {
          `Job::revise` before the stage that has stored it, outside any loop or scope"
     } else {
         "a stored value no longer exists: it belongs to a scope or to an earlier round of a loop, and was not part of \
-         their result or state; or the attempt that stored it did not succeed"
+         their result or state; or it was released, and the stage that has stored it must be redone; or the \
+         attempt that stored it did not succeed"
     }
 }
 
@@ -112,8 +118,15 @@ impl Job {
     /// as it does in [`Job::finish`]. If all copies of the value are lost, a program that then ends without a result
     /// fails the job, as after a task's failure.
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
-        match values::get(self.peer(), &handle.location).await {
-            Ok(bytes) => codec::decode(&bytes),
+        if self.is_in_main_flow() {
+            lock(&self.inner.stages.fetched_keys).insert(handle.location.key.clone());
+        }
+        codec::decode(&self.fetch_bytes(&handle.location).await?)
+    }
+
+    pub(in crate::job) async fn fetch_bytes(&self, value: &ValueRef) -> Result<Vec<u8>, JobError> {
+        match values::get(self.peer(), value).await {
+            Ok(bytes) => Ok(bytes),
             Err(error) if values::is_gone(&error) => {
                 let failure = JobError::Stage(why_gone(&error).into());
                 // A restart cannot bring it back. A value that was only deleted may be of a round that is over.

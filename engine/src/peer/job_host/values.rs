@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
@@ -126,6 +127,7 @@ pub(crate) struct VersionWriter {
     value: ActorId,
     copies: u8,
     state: Mutex<WriterState>,
+    traffic: Arc<AtomicU64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -144,16 +146,17 @@ impl VersionWriter {
         bytes: Bytes,
         is_urgent: bool,
     ) -> Result<ValueWrite, CallError> {
-        let Self { shared, value, copies, state } = self;
+        let Self { shared, value, copies, state, traffic } = self;
         shared.own.check_usable()?;
         let _in_progress = shared.hosting.note_creations(vec![value.clone()]);
         let Some(epoch) = self.reserve().await? else {
             return shared.catch_up_for_values().await.map(|()| ValueWrite::Refused);
         };
         let content = Content { kind_version: RAW_VALUE, state: bytes, sessions: Rope::default() };
+        let (place, traffic) = ((value.clone(), epoch, version), Some(traffic.clone()));
         let saved = tokio::select! {
             biased;
-            saved = shared.checkpoints.save((value.clone(), epoch, version), *copies, content, is_urgent) => saved,
+            saved = shared.checkpoints.save_metered(place, *copies, content, is_urgent, traffic) => saved,
             () = shared.own.stopped() => return Err(CallError::unknown(Reason::Shutdown)),
         };
         match saved {
@@ -174,6 +177,11 @@ impl VersionWriter {
             }
             Err(_) => Err(CallError::unknown(Reason::Shutdown)),
         }
+    }
+
+    /// The bytes that have been sent to other disks since the last call, or written if there are no other disks.
+    pub(crate) fn take_traffic(&self) -> u64 {
+        self.traffic.swap(0, Ordering::Relaxed)
     }
 
     async fn reserve(&self) -> Reservation {
@@ -222,7 +230,13 @@ impl JobHost<'_> {
     /// Without `copies`, the value gets those of the setting `value-copies`.
     pub(crate) fn value_writer(self, value: ActorId, copies: Option<Copies>) -> VersionWriter {
         let copies = copies.unwrap_or_else(|| self.shared.kinds.copies_of(VALUE_KIND)).encoded();
-        VersionWriter { shared: self.shared.clone(), value, copies, state: Mutex::default() }
+        VersionWriter {
+            shared: self.shared.clone(),
+            value,
+            copies,
+            state: Mutex::default(),
+            traffic: Arc::default(),
+        }
     }
 
     /// Returns the bytes of a value that lie in a range, in pieces.
@@ -243,6 +257,26 @@ impl JobHost<'_> {
             // If the value is lost or deleted, the next attempt finds that in the directory.
             FetchError::Unavailable(_) | FetchError::Gone => unavailable(error.to_string()),
         })
+    }
+
+    /// Like [`JobHost::read_value`], if the range is in memory.
+    pub(crate) fn cached_value(self, value: &ActorId, range: &Range<u64>) -> Option<Arc<[Bytes]>> {
+        let (_, checkpoint) = self.shared.value_checkpoint(value).ok()?;
+        self.shared.checkpoints.cached_value(&checkpoint, range)
+    }
+
+    /// Whether this peer's disk has a copy of a value.
+    pub(crate) fn holds_value(self, value: &ActorId) -> bool {
+        let held = self.shared.value_checkpoint(value).ok().zip(self.shared.own.admission());
+        held.is_some_and(|((_, checkpoint), own)| checkpoint.holders.contains(own.raft_id))
+    }
+
+    /// The lengths of those of these values that exist, at an entry of the log that is not older than this call.
+    pub(crate) async fn value_lengths(self, values: &[ActorId]) -> Result<Vec<Option<u64>>, CallError> {
+        self.shared.catch_up_for_values().await?;
+        let length =
+            |value| self.shared.own.state(|s| Some(s.actors.line(value)?.checkpoint()?.1.length)).flatten();
+        Ok(values.iter().map(length).collect())
     }
 
     /// Keeps a value's writer from storing further versions. Reads on this peer then return the last one.

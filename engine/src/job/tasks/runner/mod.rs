@@ -1,5 +1,7 @@
 //! Exchanges one stage's tasks with the scheduler. `state_machine` decides, and this adapter carries that out.
 
+mod nearby;
+
 use standin_core::runner as state_machine;
 
 use futures_util::future::BoxFuture;
@@ -11,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
+use self::nearby::NearbyTasks;
 use self::state_machine::StageRunner;
 pub(super) use self::state_machine::events::{
     AttemptId, AttemptUpdate, LaneLoad, ProcessLoad, RunningAttempt,
@@ -37,6 +40,7 @@ struct RunnerAdapter {
     lanes: Arc<TaskLanes>,
     runner: StageRunner<EndedAttempt>,
     saves: Arc<SaveSchedule>,
+    nearby: NearbyTasks,
     in_flight: FuturesUnordered<BoxFuture<'static, Result<RunnerInputs, JobError>>>,
 }
 
@@ -55,6 +59,7 @@ pub(super) async fn run(
         lanes,
         runner,
         saves: Arc::default(),
+        nearby: NearbyTasks::default(),
         in_flight: FuturesUnordered::new(),
     };
     let work = async {
@@ -186,6 +191,9 @@ impl RunnerAdapter {
                 let mut spec = stage.spec();
                 spec.extension.is_closing = self.runner.is_closing();
                 spec.extension.is_stuck = !report.demand.is_able && self.lanes.concurrency > 0;
+                if report.demand.idle > 0 && stage.peer.job_host().has_declared_stages() {
+                    spec.extension.nearby = self.nearby.next_tasks(&stage);
+                }
                 spec.extension.fractions = self.lanes.fractions();
                 if !stage.plan.needs.is_empty() {
                     spec.extension.hung = self.lanes.share.abandoned().into_iter().collect();
@@ -205,6 +213,7 @@ impl RunnerAdapter {
                 Ok(vec![RunnerInput::TasksAvailable])
             }),
             RunnerEffect::Reassign { revoked, assigned, grant } => {
+                assigned.iter().for_each(|assignment| self.nearby.note_assigned(assignment.task));
                 self.lanes.reassign(&revoked, assigned, grant)
             }
             RunnerEffect::TrimQueue { keep } => {
