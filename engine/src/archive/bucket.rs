@@ -9,6 +9,15 @@ use std::time::Duration;
 
 use crate::archive::UploadPace;
 
+/// The cause of an error, if an object is in a storage class that cannot be read. It has the message.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct ArchivedObject(pub(crate) String);
+
+pub(super) fn is_archived(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<ArchivedObject>())
+}
+
 /// A flat set of objects. Paths are relative to the location, and use `/`.
 ///
 /// A write is atomic, and is durable and visible to every reader when it returns. These kinds of error need an
@@ -34,6 +43,11 @@ pub(crate) trait Bucket: Send + Sync {
     /// The shortest time between two writes of one object that the store accepts.
     fn rewrite_interval(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Whether a read can fail with an [`ArchivedObject`].
+    fn has_cold_storage(&self) -> bool {
+        false
     }
 
     /// Writes an object unless it exists, and returns whether it did.

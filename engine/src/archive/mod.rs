@@ -26,6 +26,7 @@
 
 mod bucket;
 mod catalog;
+mod cold_storage;
 mod generations;
 #[cfg(test)]
 pub(crate) mod golden;
@@ -40,6 +41,8 @@ mod retry;
 mod reuse;
 mod shared;
 
+#[cfg(feature = "savepoints")]
+pub(crate) use bucket::ArchivedObject;
 pub(crate) use bucket::Bucket;
 pub(crate) use catalog::{Catalog, CatalogEntry, missing_head};
 pub(crate) use generations::{

@@ -12,6 +12,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use crate::archive::catalog::DAMAGED;
+use crate::archive::cold_storage::ColdStorageCheck;
 use crate::archive::packs::IndexEntry;
 use crate::archive::reader::INDEXES_IN_FLIGHT;
 use crate::archive::shared::PartAddress;
@@ -75,6 +76,7 @@ pub(crate) struct IndexCache {
     parts: Mutex<BTreeMap<PartAddress, Arc<IndexedPart>>>,
     /// The last savepoint that this process has completed, and its parts. The next one must not wait to read them.
     completed: Mutex<Option<(SavepointName, Vec<SharedPart>)>>,
+    cold_storage: ColdStorageCheck,
 }
 
 /// Returns `None` for a file that is damaged or unreadable, so that its data is uploaded again. Fails in an outage.
@@ -169,9 +171,13 @@ impl PartSelection {
         let is_intact = |part: &Arc<IndexedPart>| {
             packs.is_described(part.shared.address()) && packs.check(&part.shared).is_ok()
         };
+        let [listed, unlisted] =
+            [listed, unlisted].map(|parts| Vec::from_iter(parts.into_iter().flatten().filter(is_intact)));
+        let intact = Vec::from_iter(listed.iter().chain(&unlisted).map(|part| &part.shared));
+        let archived = cache.cold_storage.archived(archive, intact).await;
         let mut selection = Self::default();
         for (parts, is_listed) in [(listed, true), (unlisted, false)] {
-            for part in parts.into_iter().flatten().filter(is_intact) {
+            for part in parts.into_iter().filter(|part| !archived.contains(&part.shared.address())) {
                 selection.offer(part, is_listed);
             }
         }

@@ -12,7 +12,9 @@ use credentials::RenewableClient;
 use directory::DirectoryBucket;
 use provider::{OptionSource, Provider};
 
+mod azure;
 mod background;
+mod client;
 mod cloud;
 mod connector;
 mod credentials;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use object_store::path::Path as ObjectPath;
-use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use object_store::{GetOptions, GetResult, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 
 use super::background::{LIST_TIMEOUT, RESPONSE_TIMEOUT, in_background, transfer_timeout, within};
 use super::credentials::{RenewableClient, StoreClient};
@@ -136,7 +136,7 @@ async fn read_body(response: GetResult, length: u64) -> io::Result<Bytes> {
 
 async fn put(client: StoreClient, path: ObjectPath, payload: PutPayload) -> io::Result<()> {
     let limit = transfer_timeout(payload.content_length() as u64);
-    within(limit, client.put(&path, payload)).await?.map(drop).map_err(|e| explain(&e))
+    within(limit, client.write(&path, payload, PutOptions::default())).await?.map_err(|e| explain(&e))
 }
 
 async fn put_pack(
@@ -147,12 +147,12 @@ async fn put_pack(
 ) -> io::Result<()> {
     let mut options = PutOptions::default();
     options.extensions.insert(upload.clone());
-    let request = client.put_opts(&path, upload.bytes.clone().into(), options);
-    upload.unless_stalled(&stalls, request).await?.map(drop).map_err(|e| explain(&e))
+    let request = client.write(&path, upload.bytes.clone().into(), options);
+    upload.unless_stalled(&stalls, request).await?.map_err(|e| explain(&e))
 }
 
 async fn create(client: StoreClient, path: ObjectPath, payload: PutPayload) -> io::Result<bool> {
-    let Err(error) = within(CREATE_TIMEOUT, client.put_opts(&path, payload, PutMode::Create.into())).await?
+    let Err(error) = within(CREATE_TIMEOUT, client.write(&path, payload, PutMode::Create.into())).await?
     else {
         return Ok(true);
     };
@@ -179,6 +179,9 @@ async fn list(client: StoreClient, folder: ObjectPath, root: ObjectPath) -> io::
 }
 
 async fn delete(client: StoreClient, path: ObjectPath) -> io::Result<()> {
+    if let Some(deleter) = &client.deleter {
+        return within(RESPONSE_TIMEOUT, deleter.delete(&path)).await?;
+    }
     let Err(error) = within(RESPONSE_TIMEOUT, client.delete(&path)).await? else { return Ok(()) };
     match StoreResponse::of(&error) {
         Some(response) if response.is_missing_object() => Ok(()),
@@ -213,6 +216,11 @@ impl Bucket for CloudBucket {
 
     fn rewrite_interval(&self) -> Duration {
         if matches!(self.provider, Provider::Google) { GOOGLE_REWRITE_INTERVAL } else { Duration::ZERO }
+    }
+
+    fn has_cold_storage(&self) -> bool {
+        // All storage classes of Google can be read immediately.
+        !matches!(self.provider, Provider::Google)
     }
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BoxFuture<'a, io::Result<bool>> {

@@ -18,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Amazon S3 closes idle connections after about 20 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct StoreConnector {
     tls: ClientConfig,
     uses_system_proxy: bool,

@@ -7,11 +7,11 @@ use std::io::Read;
 use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use object_store::ObjectStore;
 use object_store::aws::AmazonS3ConfigKey;
 use object_store::gcp::GoogleConfigKey;
 
 use super::background::{RESPONSE_TIMEOUT, within};
+use super::client::ProviderClient;
 use super::provider::{OptionSource, Provider, StoreSettings};
 use crate::task::run_blocking;
 use crate::util::lock::lock;
@@ -23,7 +23,7 @@ const AMAZON_TOKEN: &str = "aws_session_token";
 /// Relative to the home directory.
 const GOOGLE_DEFAULT_FILE: &str = ".config/gcloud/application_default_credentials.json";
 
-pub(super) type StoreClient = Arc<dyn ObjectStore>;
+pub(super) type StoreClient = Arc<ProviderClient>;
 
 struct CredentialsFile {
     path: PathBuf,

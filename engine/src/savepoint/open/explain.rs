@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind};
 
 use object_store::client::{HttpError, HttpErrorKind};
 
+use crate::archive::ArchivedObject;
+
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// Parts of the URLs from which a machine gets the credentials of its role.
@@ -28,7 +30,12 @@ impl StoreResponse {
         let rest = text.strip_prefix("Server returned non-2xx status code: ")?;
         let status = rest.get(..3)?.parse().ok()?;
         let code = rest.split_once("<Code>").map_or("", |(_, code)| code);
-        Some(Self { status, code: code.chars().take_while(char::is_ascii_alphanumeric).take(64).collect() })
+        Some(Self::new(status, code))
+    }
+
+    /// `text` starts with the code.
+    pub(super) fn new(status: u16, text: &str) -> Self {
+        Self { status, code: text.chars().take_while(char::is_ascii_alphanumeric).take(64).collect() }
     }
 
     /// A missing bucket, and any web server that is not a store, also answer with the status 404.
@@ -41,8 +48,21 @@ impl StoreResponse {
         matches!((self.status, self.code.as_str()), (304 | 412, _) | (409, "BlobAlreadyExists"))
     }
 
-    fn explain(&self) -> io::Error {
+    /// Amazon S3 and MinIO answer a write to a bucket with Object Lock like this. The first code has other causes too.
+    pub(super) fn may_need_checksum(&self) -> bool {
+        self.status == 400 && matches!(self.code.as_str(), "InvalidRequest" | "MissingContentMD5")
+    }
+
+    pub(super) fn explain(&self) -> io::Error {
         let code = self.code.as_str();
+        if matches!(code, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") {
+            let why = format!(
+                "the store has archived the file (HTTP {} {code}): restore it to a readable storage class, and exclude \
+                 the location from lifecycle rules",
+                self.status
+            );
+            return io::Error::new(ErrorKind::PermissionDenied, ArchivedObject(why));
+        }
         let is_full = code.ends_with("QuotaExceeded") || code.ends_with("StorageFull") || self.status == 507;
         let (kind, problem, remedy) = match (self.status, code) {
             _ if is_full => {

@@ -2,12 +2,16 @@
 
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
-use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 
+use super::azure::AzureDeleter;
+use super::client::{ChecksumFallback, ProviderClient};
 use super::connector::StoreConnector;
 use super::explain::{innermost, printable};
 
@@ -47,6 +51,7 @@ pub(super) struct StoreSettings {
     bucket: String,
     pairs: Vec<(String, String)>,
     is_from_environment: bool,
+    needs_checksums: Arc<AtomicBool>,
 }
 
 impl Provider {
@@ -69,7 +74,13 @@ impl StoreSettings {
                 .collect(),
         };
         let is_from_environment = matches!(source, OptionSource::Environment);
-        Self { provider, bucket: bucket.to_owned(), pairs, is_from_environment }
+        Self {
+            provider,
+            bucket: bucket.to_owned(),
+            pairs,
+            is_from_environment,
+            needs_checksums: Arc::default(),
+        }
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Option<String> {
@@ -91,21 +102,20 @@ impl StoreSettings {
     }
 
     /// `credentials` are additional options.
-    pub(super) fn client(&self, credentials: &[(String, String)]) -> Result<Arc<dyn ObjectStore>, String> {
+    pub(super) fn client(&self, credentials: &[(String, String)]) -> Result<Arc<ProviderClient>, String> {
         let connector = StoreConnector::new(self.is_from_environment)
             .map_err(|e| format!("cannot configure TLS: {e}"))?;
         // The client would also repeat a conditional write, and then mistake its own object for another writer's.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         macro_rules! build {
-            ($builder:expr, $key:ty, $set_bucket:ident) => {{
+            ($builder:expr, $key:ty, $set_bucket:ident, |$ready:ident, $http:pat_param| $finish:expr) => {{
                 let options = self.options::<$key>(credentials)?;
                 let builder = options.iter().fold($builder, |b, o| b.with_config(o.key, &o.value));
                 let client = ClientOptions::new().with_allow_http(options.iter().any(StoreOption::is_http));
-                let builder = builder.with_client_options(client).with_http_connector(connector);
-                match builder.with_retry(retry).$set_bucket(&self.bucket).build() {
-                    Ok(store) => Ok(Arc::new(store)),
-                    Err(e) => Err(redacted(&e, &options)),
-                }
+                let builder =
+                    builder.with_client_options(client.clone()).with_http_connector(connector.clone());
+                let ($ready, $http) = (builder.with_retry(retry).$set_bucket(&self.bucket), client);
+                $finish.map(Arc::new).map_err(|e| redacted(&e, &options))
             }};
         }
         match self.provider {
@@ -113,11 +123,27 @@ impl StoreSettings {
             Provider::Amazon => build!(
                 AmazonS3Builder::new().with_config(AmazonS3ConfigKey::DisableBulkDelete, "true"),
                 AmazonS3ConfigKey,
-                with_bucket_name
+                with_bucket_name,
+                |builder, _| self.amazon_client(builder)
             ),
-            Provider::Google => build!(GoogleCloudStorageBuilder::new(), GoogleConfigKey, with_bucket_name),
-            Provider::Azure => build!(MicrosoftAzureBuilder::new(), AzureConfigKey, with_container_name),
+            Provider::Google => {
+                build!(GoogleCloudStorageBuilder::new(), GoogleConfigKey, with_bucket_name, |builder, _| {
+                    builder.build().map(ProviderClient::new)
+                })
+            }
+            Provider::Azure => {
+                build!(MicrosoftAzureBuilder::new(), AzureConfigKey, with_container_name, |builder, http| {
+                    azure_client(&builder, &connector, &http)
+                })
+            }
         }
+    }
+
+    fn amazon_client(&self, builder: AmazonS3Builder) -> object_store::Result<ProviderClient> {
+        let plain = builder.clone().build()?;
+        let store = Box::new(builder.with_checksum_algorithm(Checksum::SHA256).build()?);
+        let checksums = Some(ChecksumFallback { store, is_required: self.needs_checksums.clone() });
+        Ok(ProviderClient { checksums, ..ProviderClient::new(plain) })
     }
 
     fn options<K: FromStr + AsRef<str>>(
@@ -137,6 +163,16 @@ impl StoreSettings {
         }
         Ok(options)
     }
+}
+
+fn azure_client(
+    builder: &MicrosoftAzureBuilder,
+    connector: &StoreConnector,
+    http: &ClientOptions,
+) -> object_store::Result<ProviderClient> {
+    let store = builder.clone().build()?;
+    let deleter = AzureDeleter::new(builder, &store, connector.connect(http)?);
+    Ok(ProviderClient { deleter, ..ProviderClient::new(store) })
 }
 
 impl<K: AsRef<str>> StoreOption<K> {

@@ -11,6 +11,7 @@ mod jobs;
 mod large_jobs;
 mod measure;
 mod open;
+mod policies;
 mod proxy;
 mod server;
 
@@ -18,7 +19,7 @@ use futures_util::future::join_all;
 use standin::id::NodeId;
 use standin::identity::DevAuthority;
 use standin::savepoint::Location;
-use standin::{Peer, WaitError};
+use standin::{Builder, Peer, WaitError};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -40,6 +41,15 @@ struct Peers {
 
 impl Peers {
     async fn start(count: usize, authority: &DevAuthority, location: &Location) -> Self {
+        Self::start_with(count, authority, location, |builder| builder).await
+    }
+
+    async fn start_with(
+        count: usize,
+        authority: &DevAuthority,
+        location: &Location,
+        setup: fn(Builder) -> Builder,
+    ) -> Self {
         logs();
         let (mut all, disks) = (Vec::<Peer>::new(), tempfile::tempdir().unwrap());
         for at in 0..count {
@@ -52,7 +62,7 @@ impl Peers {
                 .bootstrap(at == 0)
                 .savepoints(location.clone())
                 .savepoint_every(Duration::from_secs(24 * 3600));
-            all.push(counters(builder).kind(ballast::kind()).start().await.unwrap());
+            all.push(counters(setup(builder)).kind(ballast::kind()).start().await.unwrap());
         }
         Self { all, _disks: disks }
     }
