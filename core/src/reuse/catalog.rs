@@ -185,16 +185,46 @@ impl ReuseCatalog {
         self.origin_of(found).map(|(origin, task)| (&self.stages[origin].stored, task))
     }
 
-    fn is_spent(&mut self, at: usize) -> bool {
+    /// The work that a stage still holds.
+    fn held_by(&self, at: usize) -> impl Iterator<Item = Found> {
         let stage = &self.stages[at];
         let inherited = stage.stored.record.inheritance.results.iter();
         let inherited = inherited.flat_map(|range| range.0..range.0.saturating_add(range.1));
-        let mut tasks = stage.done.iter().chain(stage.unfinished.iter()).chain(inherited);
-        let is_spent =
-            stage.is_spent || tasks.all(|task| self.origin_of(Found { stage: at as u32, task }).is_none());
-        drop(tasks);
+        let tasks = stage.done.iter().chain(stage.unfinished.iter()).chain(inherited);
+        tasks.map(move |task| Found { stage: at as u32, task }).filter(|it| self.origin_of(*it).is_some())
+    }
+
+    fn is_spent(&mut self, at: usize) -> bool {
+        let is_spent = self.stages[at].is_spent || self.held_by(at).next().is_none();
         self.stages[at].is_spent = is_spent;
         is_spent
+    }
+
+    /// The work that the first use of the name leaves behind if it takes `found`. There is none if an earlier run has
+    /// used the name again, because this run's later uses may take it.
+    pub fn unused(&self, found: &[Option<Found>]) -> Vec<Found> {
+        if self.stages().any(|stage| stage.position().1 > 1) {
+            return vec![];
+        }
+        let taken = BTreeSet::from_iter(found.iter().flatten());
+        (0..self.stages.len()).flat_map(|at| self.held_by(at)).filter(|it| !taken.contains(it)).collect()
+    }
+
+    /// The results that an earlier stage or `own` has superseded, by the keys of their origins. No run takes them.
+    pub fn superseded_results(&self, own: &Inheritance) -> BTreeMap<String, TaskSet> {
+        let mut results = BTreeMap::<String, TaskSet>::new();
+        for inheritance in self.stages().map(|stage| &stage.record.inheritance).chain([own]) {
+            for (origin, tasks) in &inheritance.superseded {
+                let origin =
+                    inheritance.origins.get(*origin as usize).and_then(|key| self.positions.get(key));
+                let Some(CatalogStage { stored, done, .. }) = origin.map(|at| &self.stages[*at]) else {
+                    continue;
+                };
+                results.entry(stored.key.clone()).or_default().add_all(&tasks.common(done));
+            }
+        }
+        results.retain(|_, tasks| !tasks.is_empty());
+        results
     }
 
     /// The stages that have only passed on results to a later stage with the same computation, so no run needs them.

@@ -36,6 +36,9 @@ struct StoredStages {
     refused: &'static str,
     /// Whether the next run ends before any of its tasks has finished.
     is_interrupted: bool,
+    /// Whether the user asks to drop unused work, and the results that the last stage would delete.
+    drops: bool,
+    superseded: BTreeMap<String, TaskSet>,
     undone: BTreeMap<String, TaskSet>,
     rejection: Option<Rejection>,
 }
@@ -69,13 +72,17 @@ impl StoredStages {
             }
             let mut found = catalog.find(&groups, &digests(inputs), inputs.as_bytes());
             let is_refused = |(_, input): &(&mut Option<Found>, char)| self.refused.contains(*input);
-            let dropped = Vec::from_iter(
+            let mut dropped = Vec::from_iter(
                 found.iter_mut().zip(inputs.chars()).filter(is_refused).flat_map(|it| it.0.take()),
             );
             let origins =
                 found.iter().map(|found| Some(catalog.origin((*found)?)?.0.position().0.to_string()));
             lines.push(String::from_iter(origins.map(|run| run.unwrap_or(".".into()))));
+            if self.drops && count == 1 {
+                dropped.extend(catalog.unused(&found));
+            }
             let inheritance = catalog.inheritance(&found, &dropped);
+            self.superseded = catalog.superseded_results(&inheritance);
             catalog.note_taken(&inheritance);
             let key = StagePlace { family: "f", run: self.run, count, retry: 0 }.key();
             if self.is_interrupted {
@@ -214,4 +221,24 @@ fn the_summary_names_what_has_changed_and_what_to_do() {
         ReuseSummary { total: 33, rejected, ..ReuseSummary::default() }.describe("s", &wording),
         "computing all 33 again, because SCALE has changed; if that affects no result, stop and ignore SCALE"
     );
+}
+
+#[test]
+fn dropped_results_never_return_and_those_that_were_passed_on_stay() {
+    let mut store = StoredStages::default();
+    store.run(&[("K=1", "abc")]);
+    assert_eq!(store.run(&[("K=1", "bcd")]), "11.");
+    assert!(store.superseded.is_empty());
+    store.drops = true;
+    assert_eq!(store.run(&[("K=1", "cd")]), "12");
+    assert_eq!(store.superseded, [("f.1.1.0".to_owned(), TaskSet::from_iter([0, 1]))].into());
+    assert_eq!(store.run(&[("K=1", "abcd")]), "..12");
+}
+
+#[test]
+fn a_name_with_several_uses_drops_nothing_that_a_later_use_could_take() {
+    let mut store = StoredStages { drops: true, ..StoredStages::default() };
+    store.run(&[("K=1", "a"), ("K=2", "a")]);
+    assert_eq!(store.run(&[("K=3", "a"), ("K=4", "a"), ("K=1", "a"), ("K=2", "a")]), ". . 1 1");
+    assert!(store.superseded.is_empty());
 }

@@ -140,6 +140,8 @@ struct JobState {
     is_ending: AtomicBool,
     end: ending::ProcessEnd,
     resume: runs::ResumeRequest,
+    /// What each call of [`Job::revise`] has added to the keys of stages.
+    revisions: std::sync::Mutex<Vec<String>>,
     /// The deadline of a departure after a signal, if a setting overrides the default.
     leave_within: Option<std::time::Duration>,
     /// The setting `keep-vote`.
@@ -166,6 +168,7 @@ impl JobState {
             is_ending: AtomicBool::new(false),
             end: ending::ProcessEnd::default(),
             resume: runs::ResumeRequest::default(),
+            revisions: std::sync::Mutex::default(),
             leave_within: None,
             #[cfg(any(feature = "job", feature = "testing"))]
             keeps_vote: false,

@@ -13,14 +13,14 @@ use crate::job::{JobError, codec, values};
 use crate::peer::Peer;
 
 /// The components of the key of an attempt's value.
-struct AttemptKey<'a> {
+pub(super) struct AttemptKey<'a> {
     origin: AttemptOrigin,
-    task: u32,
-    what: &'a str,
+    pub(super) task: u32,
+    pub(super) what: &'a str,
 }
 
 impl<'a> AttemptKey<'a> {
-    fn parse(stage: &str, key: &'a str) -> Option<Self> {
+    pub(super) fn parse(stage: &str, key: &'a str) -> Option<Self> {
         let mut fields = key.strip_prefix(stage)?.strip_prefix('/')?.splitn(4, '-');
         Some(Self {
             origin: AttemptOrigin {

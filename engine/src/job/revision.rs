@@ -63,7 +63,8 @@ impl Job {
     /// program's main flow, after awaiting all other branches.
     ///
     /// To roll the change out while the job runs, also raise the [program number](crate::Builder::program). Older
-    /// processes then cannot finish the job while a newer one is up. Their results are kept for a rollback.
+    /// processes then cannot finish the job while a newer one is up. Their results are kept for a rollback, unless you
+    /// [drop them](Job::drop_superseded).
     ///
     /// - An older process does end the job if all newer ones wait in [`Job::result`] and have made the same calls of
     ///   this method, or if it finishes before a newer one has joined. An actor that finishes the job never waits.
@@ -87,7 +88,9 @@ impl Job {
     /// Returns [`JobError::Stage`] if this method is called in a task, or in a step of [`Job::iterate`]. A loop's state
     /// depends on all its rounds, so revise the whole loop.
     pub fn revise(&self, revision: u64) -> Result<(), JobError> {
-        self.inner.scope.revise(revision).inspect_err(|error| self.note_failure(error))
+        self.inner.scope.revise(revision).inspect_err(|error| self.note_failure(error))?;
+        self.record_revision();
+        Ok(())
     }
 
     pub(super) fn version(&self) -> ProgramVersion {

@@ -6,6 +6,7 @@ use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use standin_core::reuse::{Redo, RunAdmission, RunRequest, RunTerms};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::time::sleep;
 
 use crate::Standing;
@@ -27,6 +28,8 @@ pub(super) struct ResumeRequest {
     /// The setting `resume`, or its equivalent from the launcher.
     pub(super) resumes: bool,
     pub(super) redo: Vec<Redo>,
+    /// The setting `drop-superseded`. Clones share it, because the program can also set it.
+    pub(super) drops_superseded: Arc<AtomicBool>,
     /// Identifies the launcher's command.
     pub(super) command: Option<u64>,
     /// Differs between the versions of the program. Only messages depend on it.

@@ -245,6 +245,11 @@ pub struct Settings {
     #[arg(id = "job_redo", long = "job-redo", env = unless_blank("STANDIN_REDO"), value_name = "STAGES")]
     #[serde(deserialize_with = "values::in_file")]
     pub redo: Option<String>,
+    /// Delete the results that a stage no longer uses after an edit, a redo or a revision; false by default
+    #[arg(id = "job_drop_superseded", long = "job-drop-superseded", env = unless_blank("STANDIN_DROP_SUPERSEDED"))]
+    #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_DROP_SUPERSEDED"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub drop_superseded: Option<bool>,
     #[arg(skip)]
     #[serde(skip)]
     program_identity: Option<identity::ProgramIdentity>,

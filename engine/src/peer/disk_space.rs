@@ -46,7 +46,8 @@ pub(super) fn cause(unsaved: impl std::fmt::Display, full_disks: &[NodeId]) -> W
     WaitCause::new(
         BlockerKind::Disk,
         format!("disk space on {nodes} to save {unsaved}"),
-        "Enlarge these disks, delete other files on them, or add machines with free space. Work then continues \
-         automatically. Do not delete anything in a data directory.",
+        // Heartbeats carry this text, so it is short.
+        "Enlarge these disks, delete other files, or add machines. To delete replaced results, resume with \
+         STANDIN_DROP_SUPERSEDED=true. Delete nothing in a data directory.",
     )
 }

@@ -37,6 +37,7 @@ mod slow_machines;
 mod spread_values;
 mod stalled_stages;
 mod stalls;
+mod superseded;
 mod swaps;
 mod task_failures;
 mod topics;

@@ -176,10 +176,13 @@ impl MergedSettings {
             keeps_vote: settings.keep_vote.unwrap_or(false),
             give_up_after: settings.give_up_limit(),
             arguments,
-            resume: ResumeRequest::new(
-                settings.resume == Some(true),
-                settings.redo.as_deref().unwrap_or_default(),
-            ),
+            resume: ResumeRequest {
+                drops_superseded: std::sync::Arc::new((settings.drop_superseded == Some(true)).into()),
+                ..ResumeRequest::new(
+                    settings.resume == Some(true),
+                    settings.redo.as_deref().unwrap_or_default(),
+                )
+            },
             credentials: self.credential_paths(),
             program: settings.identifying_program().map(PathBuf::from),
         })

@@ -59,6 +59,7 @@ impl Settings {
             nice_tasks: variables.value(self.nice_tasks, "STANDIN_NICE_TASKS")?,
             resume: variables.value(self.resume, "STANDIN_RESUME")?,
             redo: variables.value(self.redo, "STANDIN_REDO")?,
+            drop_superseded: variables.value(self.drop_superseded, "STANDIN_DROP_SUPERSEDED")?,
             failover_after: variables.value(self.failover_after, "STANDIN_FAILOVER_AFTER")?,
             leave_within: variables.value(self.leave_within, "STANDIN_LEAVE_WITHIN")?,
             stable: variables.value(self.stable, "STANDIN_STABLE")?,

@@ -272,6 +272,7 @@ impl Settings {
             nice_tasks: self.nice_tasks.or(file.nice_tasks),
             resume: self.resume.or(file.resume),
             redo: self.redo.or(file.redo),
+            drop_superseded: self.drop_superseded.or(file.drop_superseded),
             stable: self.stable.or(file.stable),
             program: self.program.or(file.program),
             savepoints: self.savepoints.or(file.savepoints),

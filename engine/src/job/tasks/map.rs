@@ -188,6 +188,7 @@ impl Job {
         let [a, b, c, d, ..] = *blake3::hash(Location::caller().to_string().as_bytes()).as_bytes();
         let site = u32::from_le_bytes([a, b, c, d]).into();
         let name = self.inner.scope.current().and_then(|scope| scope.unnamed(site));
+        let name = name.inspect(|name| self.drop_revised(&name.0));
         self.stage(name, inputs, None, |inputs| blocking(inputs, move |input, _| output(Ok(run(input)))))
             .with(|plan| plan.site = Arc::new(AtomicU64::new(site)))
     }
@@ -230,7 +231,7 @@ impl Job {
     }
 
     pub(super) fn named(&self, name: &str) -> Result<InProgress, JobError> {
-        self.inner.scope.current()?.named(name)
+        self.inner.scope.current()?.named(name).inspect(|name| self.drop_revised(&name.0))
     }
 
     /// A stage with one task, which does not wait for a core.

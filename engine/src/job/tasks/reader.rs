@@ -276,6 +276,16 @@ pub(super) async fn refusal(stage: &ActiveStage, news: &StageNews) -> JobError {
     JobError::Stage(format!("stage {title:?} cannot start in this process, because {why}"))
 }
 
+pub(super) fn lost_results(stage: &ActiveStage) -> JobError {
+    let revise = || "call `Job::revise` before this stage, outside any loop or scope".to_owned();
+    JobError::Stage(format!(
+        "results of stage {:?} are lost, because all machines with copies are gone or `drop-superseded` has deleted \
+         them; restore an earlier savepoint, or {}",
+        stage.plan.name.title,
+        stage.declared.as_ref().map_or_else(revise, reuse::DeclaredStage::redo_advice)
+    ))
+}
+
 impl StageReader {
     async fn follow(&mut self) -> Result<u64, JobError> {
         let (stage, mut missed_at) = (self.stage.clone(), None);
@@ -319,13 +329,7 @@ impl StageReader {
     }
 
     async fn report_loss(&self) -> JobError {
-        let revise = || "call `Job::revise` before this stage, outside any loop or scope".to_owned();
-        let lost = JobError::Stage(format!(
-            "results of stage {:?} are lost, because all machines with copies are gone; restore an earlier savepoint, \
-             or {}",
-            self.stage.plan.name.title,
-            self.stage.declared.as_ref().map_or_else(revise, reuse::DeclaredStage::redo_advice)
-        ));
+        let lost = lost_results(&self.stage);
         drop(self.out.send(ReaderEvent::Lost(lost.clone())).await);
         lost
     }

@@ -316,7 +316,7 @@ impl StageScope {
         self.key_with(name, count, &lock(&self.names).suffixes().0)
     }
 
-    fn key_with(&self, name: &str, count: u64, revision: &str) -> String {
+    pub(super) fn key_with(&self, name: &str, count: u64, revision: &str) -> String {
         if name.is_empty() {
             return format!("{}map{}{revision}", self.prefix, count.saturating_sub(1));
         }

@@ -61,7 +61,7 @@ pub const OWNED_VARIABLES: [&str; 16] = [
 ];
 
 /// The settings that are passed from the launcher's environment and settings file to the processes.
-pub const FORWARDED_VARIABLES: [&str; 16] = [
+pub const FORWARDED_VARIABLES: [&str; 17] = [
     "STANDIN_TIMING",
     "STANDIN_COPIES",
     "STANDIN_VALUE_COPIES",
@@ -69,6 +69,7 @@ pub const FORWARDED_VARIABLES: [&str; 16] = [
     "STANDIN_LEAVE_WITHIN",
     "STANDIN_KEEP_VOTE",
     "STANDIN_NICE_TASKS",
+    "STANDIN_DROP_SUPERSEDED",
     "STANDIN_STABLE",
     "STANDIN_ZONE",
     "STANDIN_RESOURCES",

@@ -13,6 +13,7 @@ use crate::job::JobError;
 use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::Payload;
 use crate::job::tasks::plan::ActiveStage;
+use crate::job::tasks::reader::lost_results;
 use crate::task::run_blocking;
 use crate::util::lock::lock;
 
@@ -174,7 +175,8 @@ impl Decider<'_> {
         let Some(accepts) = self.stage.plan.accepts.clone() else { return Ok(()) };
         let candidates = lock(&self.catalog).inheritance(&self.found, &[]);
         let mut batches = inherited_results(&self.stage.peer, &self.declared.run, &candidates);
-        while let Some(outcomes) = batches.try_next().await? {
+        let lost = || lost_results(self.stage);
+        while let Some(outcomes) = unless_gone(batches.try_next().await)?.ok_or_else(lost)? {
             let accepts = accepts.clone();
             let check = move || {
                 let results = outcomes.into_iter().filter_map(|(task, result)| Some((task, result.ok()?)));
@@ -244,7 +246,7 @@ impl Decider<'_> {
     }
 
     fn finish(self, started: TaskSet) -> ReuseDecision {
-        let Self { stage, declared, catalog, found, dropped, mut summary, .. } = self;
+        let Self { stage, declared, catalog, found, mut dropped, mut summary, .. } = self;
         let (catalog, own, place) = (lock(&catalog), &declared.declaration, declared.place());
         let (mut progress, mut versions) = (vec![], BTreeSet::new());
         summary.total = found.len();
@@ -262,6 +264,9 @@ impl Decider<'_> {
             if is_used && catalog.origin(found).is_some_and(|(origin, _)| versions.insert(&origin.key)) {
                 summary.changes.extend(catalog.changes(own, found));
             }
+        }
+        if declared.drops_superseded() && place.count == 1 {
+            dropped.extend(catalog.unused(&found));
         }
         let predecessor = catalog.stages().find(|it| {
             it.position() == (place.run - 1, place.count, 0)

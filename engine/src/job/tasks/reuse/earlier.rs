@@ -7,7 +7,7 @@ use standin_core::reuse::{
     Digest, EarlierStage, Inheritance, InheritedRange, ReuseCatalog, RunTerms, StagePlace, StageRecord,
 };
 use std::collections::{BTreeMap, HashSet};
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
@@ -54,6 +54,7 @@ pub(crate) struct CurrentRun {
     pub(super) last_inputs: Mutex<Option<(String, ByteBuf, Payload)>>,
     /// The number of stages that this process has reported without and with a reason.
     pub(super) reported: [AtomicUsize; 2],
+    pub(super) has_dropped_redone: AtomicBool,
 }
 
 /// The stage whose archive or parked state this is a part of.
@@ -85,7 +86,14 @@ impl CurrentRun {
                 *known = location.max(*known);
             }
         }
-        Ok(Self { terms, request, families, last_inputs: Mutex::default(), reported: Default::default() })
+        Ok(Self {
+            terms,
+            request,
+            families,
+            last_inputs: Mutex::default(),
+            reported: Default::default(),
+            has_dropped_redone: false.into(),
+        })
     }
 
     pub(super) fn is_resume(&self) -> bool {
@@ -211,7 +219,11 @@ pub(super) fn append_new(
     Ok(new)
 }
 
-fn entries(peer: Peer, key: &str, log: LogSlice) -> BoxStream<'static, Result<Vec<TaskRecord>, JobError>> {
+pub(super) fn entries(
+    peer: Peer,
+    key: &str,
+    log: LogSlice,
+) -> BoxStream<'static, Result<Vec<TaskRecord>, JobError>> {
     let mut from = log.from;
     let segments = Vec::from_iter(log.segments.iter().map(|segment| {
         let (peer, location) = (peer.clone(), segment.location(key, from));

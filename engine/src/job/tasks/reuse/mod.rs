@@ -3,11 +3,13 @@
 //! - `parameters` is the API.
 //! - `earlier` reads what the stages of earlier runs have stored.
 //! - `decide` applies the core's rules to that, and `open` makes one process's decision that of all.
+//! - `superseded` deletes the data of replaced and revised stages.
 
 mod decide;
 mod earlier;
 mod open;
 mod parameters;
+mod superseded;
 
 pub(in crate::job) use earlier::CurrentRun;
 pub(super) use earlier::inherited_results;

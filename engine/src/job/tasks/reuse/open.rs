@@ -265,6 +265,7 @@ pub(in crate::job::tasks) async fn open(
     if let Some(catalog) = declared.catalog(stage).await? {
         lock(&catalog).note_taken(&record.inheritance);
     }
+    declared.drop_superseded(stage, &record.inheritance).await?;
     let prefix = stage.plan.name.scope.prefix().to_owned();
     *lock(&declared.run.last_inputs) = Some((prefix, record.list.clone(), record.inputs.clone()));
     Ok(record)
