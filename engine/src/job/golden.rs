@@ -24,7 +24,7 @@ use crate::job::tasks::added_inputs::AddedInputs;
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::value_actors::{ReadPart, ValuePart};
 use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
-use crate::job::{Stored, Worker};
+use crate::job::{Stored, StoredBytes, Worker};
 
 pub(crate) fn samples(to: &mut Samples) {
     to.since(R_2A3B924);
@@ -157,6 +157,8 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("whole log wanted", [WholeLog("f.1.1.0".into())]);
     let declared = DeclaredRuns { until: 300, ..DeclaredRuns::default() };
     to.named("runs with declared parameters", [JobRuns { declared, ..JobRuns::default() }]);
+    let location = ValueRef { key: "map0/7-1-0-stored-bytes-0".into(), offset: 0, len: 5 << 30 };
+    to.named("handle of bytes", [StoredBytes(Stored { location, value: PhantomData })]);
 }
 
 fn added_inputs(to: &mut Samples) {

@@ -208,6 +208,9 @@ fn blockers(to: &mut Samples) {
 fn delays(to: &mut Samples) {
     use crate::protocol::delays::{Delays, SlowMember};
     to.since(crate::golden::LEVEL_8);
+    let order =
+        RepairOrder { actor: actor("1"), epoch: Epoch(5), checkpoint: checkpoint(&[1]), trimmed_at: 300 };
+    to.frames("repair after a trim", [Request::Repair(vec![order])]);
     let [heartbeat, _] = heartbeats();
     let delays = Delays {
         sync_ms: 1500,

@@ -23,7 +23,7 @@ use crate::util::lock::lock;
 /// Read it in pieces, with [`Task::read_range`] or [`Job::read_range`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct StoredBytes(Stored<()>);
+pub struct StoredBytes(pub(in crate::job) Stored<()>);
 
 impl StoredBytes {
     /// Returns the number of bytes.
