@@ -56,7 +56,7 @@ fn the_best_model_outlives_its_round_and_the_others_do_not() {
         crew.kill(host);
         crew.replace(host).await.unwrap();
         assert_eq!(crew.result().await, 2);
-        assert_eq!(stored_values(&crew), 3, "the best one, and those of the last two rounds");
+        assert_eq!(stored_values(&crew), 1, "only the best one");
     });
 }
 
@@ -139,7 +139,7 @@ fn scopes_in_a_loop_keep_what_the_loop_keeps() {
         })
         .await;
         assert_eq!(crew.result().await, (0, 100));
-        assert_eq!(stored_values(&crew), 6, "two each of the first round and the last two");
+        assert_eq!(stored_values(&crew), 2, "those of the first round");
     });
 }
 
@@ -230,7 +230,7 @@ fn an_unreachable_value_keeps_nothing_although_another_value_of_its_task_is_reac
         })
         .await;
         assert_eq!(crew.result().await, 9);
-        assert_eq!(stored_values(&crew), 3, "those of the last two rounds, and the one that they refer to");
+        assert_eq!(stored_values(&crew), 1, "only those of the last task");
     });
 }
 

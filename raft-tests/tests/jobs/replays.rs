@@ -125,15 +125,18 @@ fn a_revision_beside_a_branch_of_the_same_tokio_task_causes_a_warning() {
 }
 
 #[test]
-fn a_result_that_other_processes_cannot_receive_is_refused_everywhere() {
+fn a_result_that_exceeds_a_message_reaches_every_process() {
+    const LENGTH: usize = 17 << 20;
     on_simulated_ground(async {
-        let mut crew = Crew::start(3, |job, _| async move {
-            let refused = job.finish("x".repeat(17 << 20)).await.map(drop);
-            assert!(matches!(refused, Err(JobError::Codec(_))), "{refused:?}");
-            job.finish(7).await
+        let mut crew = Crew::start(3, |job, diary| async move {
+            let result: String = match diary.machine {
+                2 => job.result().await?,
+                _ => job.finish("x".repeat(LENGTH)).await?,
+            };
+            Ok(result == "x".repeat(LENGTH))
         })
         .await;
-        assert_eq!(crew.result().await, 7);
+        assert!(crew.result().await);
     });
 }
 
