@@ -143,6 +143,7 @@ chaos: setup ## injects faults into simulated and real clusters for 15 minutes (
 	$(TARGET)/release/chaos programs --seeds $(or $(SEEDS),0..200)
 	$(TARGET)/release/chaos scopes --seeds $(or $(SEEDS),0..100)
 	$(TARGET)/release/chaos edits --seeds $(or $(SEEDS),0..300)
+	$(TARGET)/release/chaos data --seeds $(or $(SEEDS),0..30)
 	$(TARGET)/release/chaos departures --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos directed --seeds $(or $(SEEDS),0..50)
 	$(TARGET)/release/chaos majority --seeds $(or $(SEEDS),0..300)

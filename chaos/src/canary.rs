@@ -7,7 +7,7 @@ use std::sync::Mutex;
 
 use crate::fleet::{Summary, Terms, run_all, run_one};
 use crate::scenario::Scenario;
-use crate::{directed, edits, majority, programs, renew, savepoints, slow, upgrade};
+use crate::{directed, edits, large_data, majority, programs, renew, savepoints, slow, upgrade};
 
 /// Two hosts of one actor, or two processes of one node, for the blink of an eye, which a simulation hits once in
 /// very many runs: the model sees every state, and notices these.
@@ -41,6 +41,9 @@ fn own_scenario(mistake: Mistake) -> Option<(Scenario, &'static str, Candidates)
     }
     if let Some(invariant) = directed::detector_of(mistake) {
         return Some((directed::SCENARIO, invariant, Box::new(0_u64..)));
+    }
+    if let Some(invariant) = large_data::detector_of(mistake) {
+        return Some((large_data::SCENARIO, invariant, Box::new(0_u64..)));
     }
     if let Some(invariant) = edits::detector_of(mistake) {
         return Some((edits::SCENARIO, invariant, Box::new(0_u64..)));

@@ -11,6 +11,7 @@ mod fleet;
 mod heap;
 mod hung_disk;
 mod jobs_plan;
+mod large_data;
 mod liveness;
 mod majority;
 mod operator;
@@ -105,6 +106,8 @@ enum What {
     Majority(Seeds),
     /// Simulates random programs that are interrupted, edited and resumed under faults.
     Edits(Seeds),
+    /// Simulates a job with many values under faults and a scale-in, and checks its disk use.
+    Data(Seeds),
     /// Simulates a job on machines that pause, sync slowly or are far away, and bounds the work that is wasted.
     Slow(Seeds),
     /// Injects each known bug in turn, and runs seeds until a check detects it.
@@ -285,6 +288,9 @@ fn main() -> ExitCode {
         }
         What::Scripted(Seeds { seeds, jobs, mistake }) => {
             programs::SCRIPTED.campaign(seeds, jobs, mistake.as_deref())
+        }
+        What::Data(Seeds { seeds, jobs, mistake }) => {
+            large_data::SCENARIO.campaign(seeds, jobs, mistake.as_deref())
         }
         What::Edits(Seeds { seeds, jobs, mistake }) => {
             edits::SCENARIO.campaign(seeds, jobs, mistake.as_deref())

@@ -222,6 +222,15 @@ fn directed_faults_pass_and_detect_their_injected_bugs() {
 }
 
 #[test]
+fn disk_use_follows_the_reachable_values_and_a_drain_loses_none() {
+    let situations = ["disks replaced", "disks returned", "sole copies drained"];
+    assert_covers(&["data", "--seeds", if is_thorough() { "0..100" } else { "0..3" }], &situations);
+    for mistake in ["RepairsUnranked", "NeededCopyTrimmed"] {
+        assert_detected(mistake, "10");
+    }
+}
+
+#[test]
 fn an_edited_program_reuses_what_is_still_valid_and_nothing_else() {
     let situations = [
         "inputs added",
