@@ -260,8 +260,8 @@ mod tests {
     fn a_disk_that_hangs_holds_only_its_own_window() {
         let mut queue = RepairQueue::default();
         (0..40).for_each(|n| queue.push(&id(n), repair(0, 4 << 20, &[1, 2])));
-        let (mut hung, mut copied) = (0, 0);
-        while let Some(batch) = queue.take() {
+        let (mut hung, mut copied, mut started) = (0, 0, take_all(&mut queue));
+        while let Some(batch) = started.pop().or_else(|| queue.take()) {
             if batch.disk == RaftId(1) {
                 hung += batch.bytes;
             } else {

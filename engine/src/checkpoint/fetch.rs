@@ -239,7 +239,8 @@ impl Checkpoints {
         if checkpoint.length >= self.settings.cutting.part as u64
             && striped.len() > 1
             && turns.front().copied() != own
-            && let Some(fastest) = self.read_striped(&striped, fetch).await.map_err(local_failure)?
+            && let Some(fastest) =
+                self.read_striped(&striped, fetch, &mut without).await.map_err(local_failure)?
         {
             turns.retain(|disk| *disk != fastest);
             turns.push_front(fastest);

@@ -21,6 +21,10 @@ use crate::task::{join_all, run_blocking};
 use crate::util::lock::lock;
 use crate::wire::{Answer, RepairOrder, Request};
 
+/// While repairs wait, the directory is searched again after this many timeouts of a holder. That retries the failed
+/// ones, and leaves the others time between those attempts.
+const SEARCH_TIMEOUTS: u32 = 5;
+
 /// What a leader's walk through the directory has come to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Walk {
@@ -36,6 +40,8 @@ pub(crate) enum Walk {
 #[derive(Default)]
 pub(super) struct Repairs {
     queue: Mutex<RepairQueue>,
+    /// Held during a walk, because each search replaces the queue's content.
+    walking: tokio::sync::Mutex<()>,
     batch_ended: Notify,
     restored_copies: AtomicU64,
     /// The checkpoints that the next savepoint waits for.
@@ -94,6 +100,7 @@ impl Checkpoints {
     }
 
     async fn walk(self: &Arc<Self>, final_disks: Option<&BTreeSet<RaftId>>) -> Walk {
+        let _walking = self.repairs.walking.lock().await;
         let (Some(applied), Some(term)) = (self.cluster.applied(), self.cluster.term()) else {
             return Walk::Stuck;
         };
@@ -195,7 +202,8 @@ impl Checkpoints {
             let queue = lock(&self.repairs.queue);
             (queue.has_waiting(), queue.has_batches())
         };
-        let rest = if has_waiting { REPAIR_DEADLINE } else { self.settings.retry_pause };
+        let rest =
+            if has_waiting { self.store_timeout() * SEARCH_TIMEOUTS } else { self.settings.retry_pause };
         let is_old = search.ended.elapsed() >= rest.max(search.took * REPAIR_REST);
         (has_batches && is_old && (has_waiting || applied.thinned() != search.thinned))
             || !Arc::ptr_eq(&search.urgent, &lock(&self.repairs.urgent))

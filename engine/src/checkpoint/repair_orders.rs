@@ -9,6 +9,7 @@ use crate::archive::SavepointReader;
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::fetch::is_away;
 use crate::checkpoint::garbage_collection::newest;
+use crate::checkpoint::incoming::IncomingClaim;
 use crate::id::{ActorId, Epoch, RaftId};
 use crate::limits::{MAX_REPAIRS_PER_ORDER, SAVE_BATCH_BYTES, SAVE_DEADLINE};
 use crate::protocol::command::{Command, HeldCopy, Response};
@@ -68,24 +69,13 @@ impl Checkpoints {
         // A trim that is applied here later would delete the new copy.
         let trimmed_at = self.keep_reported(orders.iter().map(|order| &order.actor));
         orders.retain(|order| order.trimmed_at <= trimmed_at);
-        let large = orders.iter().filter(|order| is_large(order)).map(|order| order.actor.clone());
-        let _claim = self.incoming.claim(large.collect()).await;
-        for RepairOrder { actor, epoch, checkpoint, .. } in orders.iter_mut().filter(|order| is_large(order))
-        {
-            let key = CopyKey {
-                actor: actor.clone(),
-                epoch: *epoch,
-                seq: checkpoint.seq,
-                digest: checkpoint.digest,
-            };
-            if matches!(self.own_copy(&key).await, Ok(Some(_))) {
-                checkpoint.holders.insert(place.raft_id);
-            }
-        }
         let mut orders = orders.into_iter().filter(is_back).peekable();
         // To wait for these again for each copy would take longer than the leader waits for all.
         let mut gone = BTreeSet::new();
         while let Some(mut group) = next_group(&mut orders) {
+            let has_large = group.first().is_some_and(is_large);
+            let _claim =
+                if has_large { Some(self.claim_group(&mut group, place.raft_id).await) } else { None };
             let mut needed = bytes as u64;
             group.retain_mut(|RepairOrder { actor, epoch, checkpoint, .. }| {
                 checkpoint.holders = checkpoint.holders.iter().filter(|disk| !gone.contains(disk)).collect();
@@ -113,7 +103,7 @@ impl Checkpoints {
                     });
                 }
             }
-            if bytes < SAVE_BATCH_BYTES && orders.peek().is_some() {
+            if !has_large && bytes < SAVE_BATCH_BYTES && orders.peek().is_some() {
                 continue;
             }
             // What was fetched leaves memory before more is.
@@ -133,6 +123,26 @@ impl Checkpoints {
             in_use.clear();
         }
         held
+    }
+
+    /// Waits for other transfers of these copies to this disk. Adds the holders that have appeared since the order, so
+    /// that neither a savepoint nor a departing member sends a copy again.
+    async fn claim_group(&self, group: &mut [RepairOrder], own: RaftId) -> IncomingClaim {
+        let claim = self.incoming.claim(group.iter().map(|order| order.actor.clone()).collect()).await;
+        for RepairOrder { actor, epoch, checkpoint, .. } in group {
+            let key = CopyKey {
+                actor: actor.clone(),
+                epoch: *epoch,
+                seq: checkpoint.seq,
+                digest: checkpoint.digest,
+            };
+            let listed = self.state(|s| Some(newest(&key, &s.actors.get(actor)?)?.holders.clone())).flatten();
+            listed.unwrap_or_default().iter().for_each(|disk| _ = checkpoint.holders.insert(disk));
+            if matches!(self.own_copy(&key).await, Ok(Some(_))) {
+                checkpoint.holders.insert(own);
+            }
+        }
+        claim
     }
 
     /// Whether an actor has a newer checkpoint by now. The living drop the older one, which leaves only the dead.

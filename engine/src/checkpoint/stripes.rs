@@ -3,6 +3,7 @@
 use futures_util::future::select_ok;
 use futures_util::stream::{self, BoxStream, select_all};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Mutex;
 
@@ -23,17 +24,20 @@ type Stripe = Vec<(usize, Chunk)>;
 
 enum StripeEvent {
     Chunk(usize, Checked),
+    /// This holder has no valid copy of a chunk.
+    Missing(RaftId),
     /// This holder has sent its stripes, and no further one is left.
     Idle(RaftId),
 }
 
 impl Checkpoints {
-    /// Returns the holder that was done first. The caller reads the rest, and deals with holders that fail. An error is
-    /// one of this peer.
+    /// Returns the holder that was done first, and adds those that lack a chunk to `without`. The caller reads the
+    /// rest, and deals with holders that fail. An error is one of this peer.
     pub(super) async fn read_striped<S: Sink>(
         &self,
         disks: &[RaftId],
         fetch: &mut Fetch<S>,
+        without: &mut BTreeSet<RaftId>,
     ) -> io::Result<Option<RaftId>> {
         let key = fetch.key.clone();
         let open = |disk: &RaftId| {
@@ -54,6 +58,7 @@ impl Checkpoints {
         while let Some(event) = events.next().await {
             match event {
                 StripeEvent::Chunk(at, checked) => fetch.put(at, checked).await?,
+                StripeEvent::Missing(disk) => _ = without.insert(disk),
                 StripeEvent::Idle(disk) => return Ok(Some(disk)),
             }
         }
@@ -84,11 +89,11 @@ impl Checkpoints {
         let opened = self.open_copy(disk, key, self.store_timeout()).await?;
         let (mut send, recv, _) = opened.ok_or_else(|| other("it has no copy"))?;
         chunk_negotiation::ask(&mut send, &stripe.iter().map(|(at, _)| *at).collect(), count).await?;
-        let receive = |(send, mut recv, mut rest): (_, _, std::vec::IntoIter<(usize, Chunk)>)| async move {
+        let receive = move |(send, mut recv, mut rest): (_, _, std::vec::IntoIter<(usize, Chunk)>)| async move {
             let Some((at, chunk)) = rest.next() else { return Ok(None) };
             let checked = chunk_negotiation::receive(&mut recv, &chunk).await?;
-            let checked = checked.ok_or_else(|| other("it lacks a chunk"))?;
-            Ok(Some((StripeEvent::Chunk(at, checked), (send, recv, rest))))
+            let event = checked.map_or(StripeEvent::Missing(disk), |checked| StripeEvent::Chunk(at, checked));
+            Ok(Some((event, (send, recv, rest))))
         };
         Ok(stream::try_unfold((send, recv, stripe.into_iter()), receive).boxed())
     }

@@ -36,8 +36,8 @@ impl Checkpoints {
 
     /// Where copies go that are still missing.
     ///
-    /// A peer's checkpoints share their holders, so that fewer losses destroy any, and a new version finds the chunks of
-    /// the last one. Immutable values go to the disks that have received the least, so that all fill evenly.
+    /// A peer's checkpoints share their holders, so that fewer losses destroy any, and a new version finds the chunks
+    /// of the last one. Immutable values go to the disks that have received the least, so that all fill evenly.
     pub(super) fn targets(
         &self,
         batch: &[SaveOrder],

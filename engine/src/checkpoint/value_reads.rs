@@ -60,7 +60,8 @@ fn length_within(range: &Range<u64>, total: u64) -> u64 {
     range.end.min(total).saturating_sub(range.start)
 }
 
-/// The range that is read and cached for this one. A short read gets whole blocks, because its neighbours usually follow.
+/// The range that is read and cached for this one. A short read gets whole blocks, because its neighbours usually
+/// follow.
 fn cached_range(range: &Range<u64>, total: u64) -> Option<Range<u64>> {
     match length_within(range, total) {
         ..SHORT_READ_BYTES => {

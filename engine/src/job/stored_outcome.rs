@@ -62,15 +62,19 @@ impl Job {
         if let Some(outcome) = outcome {
             self.host().note_finished_at(outcome.index);
         }
-        if outcome.is_some_and(|outcome| self.inner.stages.outcome.set(outcome).is_ok()) {
+        let Some(outcome) = outcome.filter(|outcome| self.inner.stages.outcome.set(*outcome).is_ok()) else {
+            return Ok(());
+        };
+        // A process that was a member before the end has only been slower than the others.
+        if self.host().incarnation().is_none_or(|own| own.0 > outcome.index) {
             crate::alert!(
                 node = %self.peer().node_id(),
                 advice = "to compute a new result, use a new token or empty data directories, and a new \
                  savepoint location",
                 "this job has already finished; the program receives its stored results"
             );
-            self.host().spawn_control(Self::unowned(self.inner.clone()).adopt_actors());
         }
+        self.host().spawn_control(Self::unowned(self.inner.clone()).adopt_actors());
         Ok(())
     }
 

@@ -3,11 +3,13 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use standin::Placement;
 use standin::actor::{Actor, ActorRef, Context, Handler, Kind, Policy, Snapshot};
-use standin::testing::Cluster;
+use standin::testing::{Cluster, World};
 
+use crate::support::bulk::{self, Bulk, Holds, noise};
 use crate::support::large_state::{Heap, Put, heaps};
 use crate::support::{
-    Latch, PATIENCE, add, counter, counters, on_either_ground, on_simulated_ground, start, until,
+    Latch, PAST_LEASES, PATIENCE, add, counter, counters, line, on_either_ground, on_simulated_ground, start,
+    until,
 };
 
 /// One word is changed, durably, here and in the twin that is no actor.
@@ -74,10 +76,37 @@ fn a_state_comes_from_two_holders_where_each_lacks_something() {
         cluster.replace(host).await.unwrap();
         let sum = cluster.peer(0).ask_within(&heap, Put(1, 1), PATIENCE).await.unwrap();
         assert_eq!(sum, twin.put(Put(1, 1)));
+        // The restore has met one of the two corrupt chunks. Nothing else reads the other one.
+        until("one copy is whole again", || (0..2).any(|at| !cluster.holds_spoiled(at, heap.id()))).await;
+        cluster.scrub(0).await;
+        cluster.scrub(1).await;
         until("copies are whole again", || cluster.checkpoints_are_on_their_holders().is_ok()).await;
         put(&cluster, 1, &heap, &mut twin, 2).await;
         cluster.check_invariants().await.unwrap();
         cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn a_replacement_fetches_a_large_state_once_and_from_both_holders() {
+    const BYTES: u64 = 2 << 20;
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let setup = |peer| bulk::kinds(peer).cut_from(2000);
+        let mut cluster = Cluster::simulated(world.clone(), 3, setup).await.unwrap();
+        let (state, home) = (noise(1, BYTES as usize), Placement::On(cluster.node(2)));
+        let actor = cluster.peer(2).create("bulk", Bulk { bytes: state.clone() }, home).await.unwrap();
+        cluster.kill(2);
+        let traffic = |cluster: &Cluster| [0, 1].map(|at| world.network().traffic_of(cluster.host(at)).bytes);
+        let before = traffic(&cluster);
+        cluster.replace(2).await.unwrap();
+        cluster.everything_lives_again().await.unwrap();
+        until("it has its own copy", || cluster.chunks_held(2, actor.id()).unwrap() > 0).await;
+        tokio::time::sleep(PAST_LEASES).await;
+        let sent = [0, 1].map(|at| traffic(&cluster)[at] - before[at]);
+        assert!(sent.iter().all(|bytes| *bytes > BYTES / 4) && sent[0] + sent[1] < BYTES * 3 / 2, "{sent:?}");
+        assert_eq!(line(&cluster, 0, &actor).await.holders.len(), 3);
+        assert!(cluster.peer(2).ask(&actor, Holds(state)).await.unwrap());
     });
 }
 

@@ -10,6 +10,9 @@ use super::crew::{Crew, cluster_in};
 use super::large_values::{VALUES, assert_intact, store};
 use crate::support::*;
 
+/// The old checkpoints of the scheduler are deleted within this time.
+const COLLECTION: Duration = Duration::from_secs(5);
+
 fn stored_bytes<R>(world: &World, crew: &Crew<R>, machines: usize) -> Vec<u64> {
     Vec::from_iter((0..machines).map(|at| world.disk(crew.cluster.dir(at)).stored_bytes()))
 }
@@ -34,17 +37,20 @@ fn a_drain_that_has_time_only_for_the_sole_copies_loses_nothing() {
         let (leavers, others): (Vec<_>, Vec<_>) =
             (0..5).partition(|at| disks.contains(&crew.cluster.peer(*at).status().raft_id.unwrap()));
         assert!(leavers.len() == 3 && sole < 50, "{leavers:?} alone have {sole} values");
-        // Even one such link to each remaining machine carries the sole copies in ten seconds.
-        for (from, to) in leavers.iter().flat_map(|from| others.iter().map(move |to| (*from, *to))) {
-            let rate = sole * LENGTH as u64 / 20;
-            world.network().set_rate(crew.cluster.host(from), crew.cluster.host(to), Some(rate));
-        }
+        // Any one of the remaining machines can fetch the sole copies in seven seconds, but far from all others.
+        let set_rates = |crew: &Crew<_>, rate| {
+            for (from, to) in (0..5).flat_map(|from| others.iter().map(move |to| (from, *to))) {
+                world.network().set_rate(crew.cluster.host(from), crew.cluster.host(to), rate);
+            }
+        };
+        set_rates(&crew, Some(sole * LENGTH as u64 / 20));
         let drains = leavers.iter().map(|at| {
             let peer = crew.cluster.peer(*at).clone();
             crew.cluster.process(*at).spawn(async move { peer.drain(Duration::from_secs(15)).await })
         });
         futures_util::future::join_all(drains).await;
         leavers.iter().for_each(|at| crew.kill(*at));
+        set_rates(&crew, None);
         let job = standin::job::Job::on(crew.cluster.peer(others[0]).clone());
         let check = async { assert_intact(&job.await.unwrap(), &handles, LENGTH).await };
         tokio::time::timeout(Duration::from_mins(2), check).await.expect("some values are lost");
@@ -59,11 +65,14 @@ fn majority_copies_fill_all_disks_evenly_and_so_does_their_repair() {
         let cluster = cluster_in(&world, MACHINES, |peer| peer).await;
         let mut crew = Crew::start_on(cluster, |job, _| async move { store(&job, 220, 20_000).await });
         crew.result().await;
+        sleep(COLLECTION).await;
         assert_even(&stored_bytes(&world, &crew, MACHINES), 120);
         crew.kill(3);
-        crew.cluster.replace(3).await.unwrap();
-        sleep(Duration::from_secs(100)).await;
-        assert_even(&stored_bytes(&world, &crew, MACHINES), 120);
+        sleep(Duration::from_secs(40)).await;
+        let mut others = stored_bytes(&world, &crew, MACHINES);
+        let lost = others.remove(3);
+        assert_even(&others, 110);
+        assert!(others.iter().all(|bytes| *bytes > lost), "{others:?}");
     });
 }
 
@@ -76,6 +85,7 @@ fn surplus_copies_are_deleted_after_a_member_has_returned() {
         let cluster = cluster_in(&world, MACHINES, |peer| peer.value_copies(Copies::Count(1))).await;
         let mut crew = Crew::start_on(cluster, |job, _| async move { store(&job, 100, LENGTH).await });
         let handles = crew.result().await;
+        sleep(COLLECTION).await;
         let total = |crew: &Crew<_>| stored_bytes(&world, crew, MACHINES).iter().sum::<u64>();
         let before = total(&crew);
         crew.kill(1);

@@ -294,9 +294,9 @@ impl<T> Task<T> {
     /// Saves the task's progress, so that a later attempt can [restore](Task::restore) it.
     ///
     /// This is cheap enough for an inner loop. It does not wait for the network: the newest progress is replicated in
-    /// the background up to twice a second, and when the attempt fails or its process shuts down. If encoding would take
-    /// more than 2% of the task's time, some calls are skipped: after a call that took 0.2 seconds, those of the next
-    /// 10 seconds. No call is skipped once the task should stop. [`Task::force_save`] never skips.
+    /// the background up to twice a second, and when the attempt fails or its process shuts down. If encoding would
+    /// take more than 2% of the task's time, some calls are skipped: after a call that took 0.2 seconds, those of the
+    /// next 10 seconds. No call is skipped once the task should stop. [`Task::force_save`] never skips.
     ///
     /// Replication sends only the changed chunks of large progress, and takes at most about 25% of the time. Its budget
     /// is 64 KiB per second and task, for all copies together. To stay within that, its interval grows to a tenth of
@@ -417,14 +417,15 @@ impl<T> Task<T> {
     /// Reads the value of a handle in this task's input.
     ///
     /// A blocking task fetches the value now, which does not count towards its timeout, and the following ones too if
-    /// it reads its handles in order. An async task cannot wait here, and neither can one in a simulation, so all values
-    /// of its input are fetched before it starts. [`Map::fetch_on_demand`](crate::job::Map::fetch_on_demand) avoids that.
+    /// it reads its handles in order. An async task cannot wait here, and neither can one in a simulation, so all
+    /// values of its input are fetched before it starts. [`Map::fetch_on_demand`](crate::job::Map::fetch_on_demand)
+    /// avoids that.
     ///
     /// Each process caches 64 MiB of values, and machines that have just read a large one pass it on to others.
     ///
     /// # Errors
-    /// Fails if the handle is not part of the input, or if the task should stop. If the value no longer exists, the task
-    /// fails even if it ignores the error.
+    /// Fails if the handle is not part of the input, or if the task should stop. If the value no longer exists, the
+    /// task fails even if it ignores the error.
     pub fn read<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
         codec::decode(&self.attempt.read_input(&handle.location)?).map_err(ContextError::permanent)
     }

@@ -64,11 +64,11 @@ impl Job {
     /// stored too, so it may be random. To start again from another one, call [`Job::revise`] before the loop.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
-    /// round or when the loop ends, so disk use does not grow. A stored value is kept for as long as the state or the loop's result has its
-    /// [handle](crate::job::Stored), directly or within another stored value. Start stages in the step's own future,
-    /// not in another tokio task: a process that has skipped rounds cannot identify such a stage, and gets an error.
-    /// The log warns of it. If that tokio task is older than the loop, the stage is detected only if the step does
-    /// nothing but wait for it.
+    /// round or when the loop ends, so disk use does not grow. A stored value is kept for as long as the state or the
+    /// loop's result has its [handle](crate::job::Stored), directly or within another stored value. Start stages in the
+    /// step's own future, not in another tokio task: a process that has skipped rounds cannot identify such a stage,
+    /// and gets an error. The log warns of it. If that tokio task is older than the loop, the stage is detected only if
+    /// the step does nothing but wait for it.
     ///
     /// If `step` calls actors, its later stages start, and its state is committed, only after the effects of those
     /// calls are durable. If a failure may have rolled them back, the step's future is dropped and `step` is called

@@ -1,6 +1,7 @@
 //! Returns the space of a job's values that were too small for a pack, or that an earlier release has stored.
 //!
-//! RocksDB frees deleted data only when further writes cause a compaction, and a job that waits for space writes nothing.
+//! RocksDB frees deleted data only when further writes cause a compaction, and a job that waits for space writes
+//! nothing.
 
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};

@@ -145,8 +145,8 @@ impl<R: DeserializeOwned> Map<R> {
         self.with(|plan| plan.save_interval = Some(interval))
     }
 
-    /// Lets the tasks of [`Job::run_async`] start without the values of the handles in their inputs. They then get those
-    /// that they need with [`Task::fetch`], and cannot use [`Task::read`]. Blocking tasks always fetch on demand.
+    /// Lets the tasks of [`Job::run_async`] start without the values of the handles in their inputs. They then get
+    /// those that they need with [`Task::fetch`], and cannot use [`Task::read`]. Blocking tasks always fetch on demand.
     pub fn fetch_on_demand(self) -> Self {
         self.with(|plan| plan.fetches_on_demand = true)
     }
