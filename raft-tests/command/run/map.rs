@@ -2,6 +2,7 @@
 
 mod cluster;
 pub(super) mod edits;
+pub(super) mod large_output;
 mod measure;
 mod plain_loop;
 
@@ -315,14 +316,17 @@ fn a_checkpoint_counts_if_it_is_renamed_within_the_grace_time_and_never_if_it_is
 fn output_that_cannot_be_delivered_as_requested_is_an_error_and_loses_nothing() {
     let desk = Desk::new();
     let script =
-        r#"case $1 in 1) yes ;; 2) head -c 40M /dev/zero | tee "$TASK_OUT/zeros" ;; *) echo small ;; esac"#;
-    let run = desk.map_shell("--each n=1..3 --output large", script);
+        r#"[ "$1" = 2 ] || ln -s /proc/self/mem "$TASK_OUT/unreadable"; echo small | tee "$TASK_OUT/$1""#;
+    let run = desk.map_shell("--each n=1,2 --output partial", script);
     let output = run.exits_with(70);
     assert!(
-        output.contains(": its output exceeds 64 MiB; split the task")
-            && output.contains("2 of 3 tasks failed")
+        output.contains(": cannot read its output file unreadable") && output.contains("1 of 2 tasks failed")
     );
     assert_eq!((run.stdout().as_str(), output.contains("attempt 2")), ("small\n", false));
+    let kept = desk.standin("tasks 0").exits(0, &["Its files stay in "]);
+    let place = PathBuf::from(kept.split_once("stay in ").unwrap().1.split_once(" on ").unwrap().0);
+    assert_eq!(fs::read_to_string(place.join("out/1")).unwrap(), "small\n");
+    fs::remove_dir_all(place.parent().unwrap()).unwrap();
 
     let run = desk.map_shell("--each n=1,2 -j 1 --output same", r#"echo "$1" >"$TASK_OUT/file""#);
     run.exits(1, &["1 file has a name that another task has used"]);

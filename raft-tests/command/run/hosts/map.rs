@@ -8,6 +8,7 @@ use crate::job_process::{Signal, wait_until};
 use crate::run::Launcher;
 use crate::run::map::COUNTING;
 use crate::run::map::edits::PRINTING;
+use crate::run::map::large_output::{NUMBERS, numbers};
 
 impl Lab {
     pub(super) fn map(&self, options: &str, command: &[&str]) -> Launcher {
@@ -215,4 +216,90 @@ fn needs_sshd_a_map_whose_output_was_not_delivered_sees_a_corrected_file() {
     lab.desk.write("a", "corrected");
     start().exits(0, &["/a has changed"]);
     assert_eq!(fs::read_to_string(lab.desk.path("out/copy")).unwrap(), "corrected");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_large_output_waits_for_its_launcher_and_survives_the_host_that_has_written_it() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = format!(
+        r#"touch "$GATES/waits"; until [ -e "$GATES/go" ]; do sleep 0.05; done
+        echo "$HOME" >"$GATES/home"; {NUMBERS}"#
+    );
+    let start = |lab: &Lab| lab.map("--each n=700000 --output o", &["--shell", &script]);
+    let first = start(lab);
+    lab.desk.wait_for_files(&["waits"]);
+    first.kill();
+    lab.desk.write("go", "");
+    let is_unfinished = |host: fs::DirEntry| {
+        let dir = host.path().join("data/standin-map");
+        fs::metadata(dir.join("results")).is_ok_and(|file| file.len() == 0)
+    };
+    let has_result = |at| {
+        let job = fs::read_dir(lab.home(at).join(".standin")).unwrap().next().unwrap().unwrap().path();
+        !fs::read_dir(job).unwrap().flatten().any(is_unfinished)
+    };
+    wait_until("the task has a result", || lab.desk.path("runs").exists() && (0..3).all(has_result));
+    let writer = (0..3).find(|at| lab.home(*at).to_str() == Some(lab.desk.read("home").trim())).unwrap();
+    lab.destroy(writer);
+    lab.boot(writer);
+    let second = start(lab);
+    second.exits_with(0);
+    assert!(second.stdout() == numbers(700_000) && lab.desk.read("o/700000") == numbers(700_000));
+    assert_eq!(lab.desk.read("runs"), "700000\n");
+    assert!(lab.desk.kept_jobs().is_empty());
+    lab.desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_failed_job_delivers_its_large_output_and_moves_to_a_new_dir_with_it() {
+    let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
+    let (desk, script) = (&lab.desk, format!(r#"[ "$1" != 1 ] || [ -e "$GATES/fixed" ]; {NUMBERS}"#));
+    let start = |options: &str| {
+        let options = format!("--each n=50000,1 --attempts 1 --output o --setup true {options}");
+        lab.map(&options, &["--shell", &script])
+    };
+    start("").exits(70, &["1 of 2 tasks failed"]);
+    assert!(desk.read("o/50000") == numbers(50_000));
+    fs::remove_dir_all(desk.path("o")).unwrap();
+    desk.write("fixed", "");
+    let second = start("--dir larger");
+    second.ends(0, &["moving the job from "]);
+    assert!(second.stdout() == numbers(50_000) + "1\n" && desk.read("o/50000") == numbers(50_000));
+    assert_eq!(desk.read("runs"), "50000\n1\n");
+    desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_finished_job_delivers_its_large_output_again() {
+    let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let options = format!("--hosts hosts -F ssh-config --port {} --each n=50000 --output o", lab.port);
+    let closed = lab.desk.map_command(&options).args(["--shell", NUMBERS]).stdout(writer).output().unwrap();
+    assert_eq!(closed.status.code(), Some(1), "{closed:?}");
+    let second = lab.map("--each n=50000 --output o", &["--shell", NUMBERS]);
+    second.exits_with(0);
+    assert!(second.stdout() == numbers(50_000) && lab.desk.read("o/50000") == numbers(50_000));
+    assert_eq!(lab.desk.read("runs"), "50000\n");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn soak_needs_sshd_a_large_file_arrives_whole_although_its_transfer_is_interrupted() {
+    let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
+    let script = r#"head -c 200M /dev/urandom | tee "$TASK_OUT/large" >"$GATES/expected""#;
+    let run = lab.map("--each n=1 --output o", &["--shell", script]);
+    let staged = || {
+        let dir = fs::read_dir(lab.desk.path("o")).ok()?.next()?.ok()?;
+        fs::metadata(dir.path().join("0")).ok().map(|file| file.len())
+    };
+    wait_until("a part has arrived", || staged() > Some(0));
+    disconnect(&run);
+    assert!(!lab.desk.path("o/large").exists());
+    run.exits_with(0);
+    assert!(fs::read(lab.desk.path("o/large")).unwrap() == fs::read(lab.desk.path("expected")).unwrap());
+    lab.desk.assert_tidy();
 }

@@ -68,6 +68,30 @@ fn measure_map_starts_its_first_task() {
     );
 }
 
+/// Waits until the command has succeeded.
+fn peak_memory(run: &Launcher) -> String {
+    let mut peak = String::new();
+    poll(Duration::from_hours(1), Duration::from_millis(100), || {
+        let status = fs::read_to_string(format!("/proc/{}/status", run.id())).unwrap_or_default();
+        peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or(&peak).trim().to_owned();
+        (!run.is_running()).then_some(())
+    });
+    run.exits_with(0);
+    peak
+}
+
+#[test]
+#[ignore = "make measure"]
+fn measure_map_memory_for_a_large_file() {
+    for bytes in [500_000_000_u64, 5_000_000_000] {
+        let (desk, started) = (Desk::new(), Instant::now());
+        let options = format!("--each bytes={bytes} --output o");
+        let peak = peak_memory(&desk.map_shell(&options, r#"head -c "$1" /dev/urandom >"$TASK_OUT/file""#));
+        assert_eq!(fs::metadata(desk.path("o/file")).unwrap().len(), bytes);
+        println!("a file of {bytes} bytes: {:.0?}, with a peak memory of {peak}", started.elapsed());
+    }
+}
+
 #[test]
 #[ignore = "make measure"]
 fn measure_map_memory_for_many_inputs() {
@@ -76,18 +100,7 @@ fn measure_map_memory_for_many_inputs() {
         write_inputs(&desk, count);
         let (started, run) =
             (Instant::now(), Launcher::start(desk.map_command("--inputs inputs").arg("echo")));
-        let mut peak = String::new();
-        poll(Duration::from_hours(1), Duration::from_millis(100), || {
-            let status = fs::read_to_string(format!("/proc/{}/status", run.id())).unwrap_or_default();
-            peak = status
-                .lines()
-                .find_map(|line| line.strip_prefix("VmHWM:"))
-                .unwrap_or(&peak)
-                .trim()
-                .to_owned();
-            (!run.is_running()).then_some(())
-        });
-        run.exits_with(0);
+        let peak = peak_memory(&run);
         assert!(run.stdout() == desk.read("inputs"));
         println!("{count} runs of echo: {:.0?}, with a peak memory of {peak}", started.elapsed());
     }

@@ -145,16 +145,12 @@ fn a_closed_pipe_is_no_crash_and_a_killed_attempt_leaves_no_temporary_file() {
 }
 
 #[test]
-fn files_that_cannot_be_delivered_are_kept_and_a_large_one_does_not_hide_the_others() {
+fn a_large_file_is_delivered_and_does_not_hide_the_others_of_a_failed_attempt() {
     let desk = Desk::new();
-    let script = r#"truncate -s 70M "$TASK_OUT/large"; echo "$1" >"$TASK_OUT/small"; [ "$1" = succeeds ]"#;
-    let output = desk
-        .map_shell("--each x=succeeds,fails --attempts 1 --output o --log-dir logs", script)
-        .exits(70, &[]);
-    assert!(output.contains("until the job is deleted"), "{output}");
-    let kept = desk.standin("tasks 0").exits(0, &["Its files stay in "]);
-    let place = PathBuf::from(kept.split_once("stay in ").unwrap().1.split_once(" on ").unwrap().0);
-    assert_eq!(fs::metadata(place.join("out/large")).unwrap().len(), 70 << 20);
+    let script = r#"truncate -s 17M "$TASK_OUT/large"; echo "$1" >"$TASK_OUT/small"; [ "$1" = succeeds ]"#;
+    desk.map_shell("--each x=succeeds,fails --attempts 1 --output o --log-dir logs", script)
+        .exits(70, &["1 of 2 tasks failed"]);
+    assert_eq!(fs::metadata(desk.path("o/large")).unwrap().len(), 17 << 20);
     let failed = fs::read_dir(desk.run_log().join("failed")).unwrap().map(|entry| entry.unwrap().path());
     let small = Vec::from_iter(failed.filter_map(|dir| fs::read_to_string(dir.join("out/small")).ok()));
     assert_eq!(small, ["fails\n"]);

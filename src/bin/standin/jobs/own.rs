@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use standin::identity::Token;
 use standin::job::Settings;
 
 use crate::map::WORK_DIR;
-use crate::run::{ScratchDir, create_private};
+use crate::run::{ScratchDir, create_private, sync_file_system};
 
 /// Whether the settings connect a process to others, or to savepoints. A token alone does not: the other commands use
 /// it too.
@@ -42,8 +43,28 @@ impl OwnJob {
     }
 
     pub fn move_to(self, dir: &Path) -> Result<Self, String> {
-        fs::rename(&self.dir, dir).map_err(|e| format!("cannot rename {}: {e}", self.dir.display()))?;
-        Ok(Self { dir: dir.into(), ..self })
+        match fs::rename(&self.dir, dir) {
+            Ok(()) => return Ok(Self { dir: dir.into(), ..self }),
+            Err(e) if e.kind() == io::ErrorKind::CrossesDevices => self.copy_to(dir),
+            Err(e) => Err(e),
+        }
+        .map_err(|e| format!("cannot move {} to {}: {e}", self.dir.display(), dir.display()))?;
+        let copy = Self::open_existing(dir.into())?;
+        self.delete()?;
+        copy.ok_or_else(|| format!("another command is using {}; wait for it", dir.display()))
+    }
+
+    /// The copy gets its name only when it is complete and durable.
+    fn copy_to(&self, dir: &Path) -> io::Result<()> {
+        let scratch = ScratchDir::create(dir.parent().ok_or(io::ErrorKind::NotFound)?)?;
+        let copy = scratch.path().join("job");
+        let output = Command::new("cp").args(["-a", "--"]).args([&self.dir, &copy]).output()?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            return Err(io::Error::other(errors.lines().next().unwrap_or("cp was interrupted")));
+        }
+        sync_file_system(&copy)?;
+        fs::rename(copy, dir).and_then(|()| sync_file_system(dir))
     }
 
     pub fn settings(&self) -> Result<Settings, String> {

@@ -6,8 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -16,20 +15,19 @@ use standin::job::{CommandEvent, Task, TaskError};
 use tokio::time::Instant;
 use walkdir::WalkDir;
 
-use super::WORK_DIR;
+use super::attempt_dirs::{self, AttemptDirs, FinishedCommand, OUT_DIR};
+use super::captured_stdout::{self, CapturedStdout};
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
 use super::error_log::{self, ErrorLog};
 use super::failed_attempts::{ATTEMPT_BYTES, FailedAttempts};
 use super::identity::{self, CommandCode, TaskInput, TaskSources};
 use super::plan::{AttemptPaths, CommandPlan};
 use super::result::{AttemptRecord, CommandOutput};
-use super::task_files::{CollectedFiles, MAX_OUTPUT_BYTES, read_up_to, too_much_output};
+use super::task_files::{FoundFiles, OutputPacker, PackError, read_up_to};
 use crate::access::wall_clock;
 use crate::machine::host_name;
 use crate::run::{Console, HOST_VARIABLE, ScratchDir, remove_tree};
 
-/// The name of `{out}` in the directory of an attempt.
-const OUT_DIR: &str = "out";
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Saving checkpoints takes at most the inverse of this share of an attempt's time.
 const SAVE_PAUSE_FACTOR: u32 = 4;
@@ -41,7 +39,7 @@ const FIRST_SEARCH: Duration = Duration::from_secs(1);
 /// What an attempt has produced so far.
 struct AttemptTrace {
     log: ErrorLog,
-    stdout: Vec<u8>,
+    stdout: CapturedStdout,
     record: AttemptRecord,
 }
 
@@ -59,15 +57,14 @@ pub struct AttemptRunner {
     variables: Vec<(String, String)>,
     console: Console,
     data_dir: PathBuf,
-    scratch: ScratchDir,
+    pub dirs: AttemptDirs,
+    packer: OutputPacker,
     /// Has the temporary directories of `--private-tmp`.
     temporary: Option<ScratchDir>,
     failed: FailedAttempts,
     host: String,
     watcher: CheckpointWatcher,
     pub code: Arc<CommandCode>,
-    started: AtomicU64,
-    empty_dirs: Mutex<Vec<PathBuf>>,
     warnings: RunnerWarnings,
 }
 
@@ -85,13 +82,11 @@ impl AttemptRunner {
         plan: Arc<CommandPlan>,
         variables: Vec<(String, String)>,
         data_dir: &Path,
+        dirs: AttemptDirs,
+        packer: OutputPacker,
         console: Console,
     ) -> io::Result<Self> {
-        // No other process uses this data directory, so older files are left from a machine that has stopped.
-        let parent = data_dir.join(WORK_DIR).join("scratch");
-        remove_tree(&parent);
         error_log::remove_those_of_other_list(data_dir, &plan.digest);
-        let (scratch, (watcher, started, empty_dirs)) = (ScratchDir::create(&parent)?, Default::default());
         let warnings = RunnerWarnings {
             beside_out: Once::new(),
             in_place: Once::new(),
@@ -112,16 +107,19 @@ impl AttemptRunner {
             variables,
             console,
             data_dir: data_dir.into(),
-            scratch,
-            watcher,
-            started,
-            empty_dirs,
+            dirs,
+            packer,
+            watcher: CheckpointWatcher::default(),
             warnings,
         })
     }
 
     pub fn run(&self, input: &TaskInput, task: &Task<TaskInput>) -> Result<CommandOutput, TaskError> {
-        let (index, dir) = (task.index() as u32, self.next_directory());
+        let index = task.index() as u32;
+        let is_valid = |output: &CommandOutput| self.code.check_result(task.index(), output).is_ok();
+        if let Some((dir, command)) = self.dirs.take_finished(index, is_valid) {
+            return self.complete(dir, command, task);
+        }
         let (started, started_ms) = (
             Instant::now(),
             wall_clock().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64),
@@ -132,17 +130,22 @@ impl AttemptRunner {
             is_repeated: task.is_repeated(),
             ..Default::default()
         };
-        let mut trace = AttemptTrace { log: ErrorLog::of(&self.data_dir, index), stdout: vec![], record };
+        let (dir, stdout) = (self.dirs.next(index, started_ms), CapturedStdout::Memory(vec![]));
+        let mut trace = AttemptTrace { log: ErrorLog::of(&self.data_dir, index), stdout, record };
         let outcome = self.run_in(&dir, input, task, &mut trace);
         self.temporary_dir(&dir).inspect(|dir| remove_tree(dir));
         let AttemptTrace { mut log, stdout, mut record } = trace;
         record.took_ms = started.elapsed().as_millis() as u64;
         let error = match outcome {
-            Ok(output) => {
-                self.release(dir, true);
+            Ok(sources) => {
                 log.remove();
-                let attempt = output.sources.is_some().then_some(record);
-                return Ok(CommandOutput { stdout: stdout.into(), attempt, ..output });
+                let (stdout, has_stdout_file) = match stdout {
+                    CapturedStdout::Memory(bytes) => (bytes.into(), false),
+                    CapturedStdout::File(_) => (ByteBuf::new(), true),
+                };
+                let attempt = sources.is_some().then_some(record);
+                let output = CommandOutput { stdout, sources, attempt, ..CommandOutput::default() };
+                return self.complete(dir, FinishedCommand { index, output, has_stdout_file }, task);
             }
             Err(error) => error,
         };
@@ -157,8 +160,56 @@ impl AttemptRunner {
             why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause).into();
         drop(log.append(format!("[attempt {}: {}]\n", task.attempt(), record.status).as_bytes()));
         self.failed.keep(index, task.attempt(), &self.evidence(&dir, index, stdout, record));
-        self.release(dir, false);
+        self.dirs.abandon(&dir);
         Err(error.context(self.plan.describe(index)))
+    }
+
+    /// Adds what a successful command has left in its directory to its result.
+    fn complete(
+        &self,
+        dir: PathBuf,
+        mut command: FinishedCommand,
+        task: &Task<TaskInput>,
+    ) -> Result<CommandOutput, TaskError> {
+        let (index, found) = (command.index, self.find_files(&dir, command.index));
+        let stdout = command.has_stdout_file.then(|| captured_stdout::path_in(&dir));
+        if found.is_empty() && stdout.is_none() {
+            self.dirs.recycle(dir);
+        } else {
+            self.dirs.record_finished(&dir, &command);
+            match self.packer.pack(&mut command.output, stdout.as_deref(), &found, task) {
+                Ok(()) => self.dirs.hold(dir, &command),
+                Err(PackError::Interrupted(error)) => {
+                    self.dirs.hold(dir, &command);
+                    return Err(TaskError::from(error).context(self.plan.describe(index)));
+                }
+                Err(PackError::Unusable(why)) => {
+                    let place = self.dirs.keep(&dir);
+                    let text = format!("{why}. Its files stay in {} on {}", place.display(), self.host);
+                    if let Some(record) = command.output.attempt {
+                        let (record, nothing) =
+                            (AttemptRecord { status: why, ..record }, CapturedStdout::Memory(vec![]));
+                        self.failed.keep(
+                            index,
+                            task.attempt(),
+                            &self.evidence(&place, index, nothing, record),
+                        );
+                    }
+                    return Err(TaskError::permanent(text).context(self.plan.describe(index)));
+                }
+            }
+        }
+        match &mut command.output.attempt {
+            _ if found.omissions.is_empty() => {}
+            Some(record) => {
+                let is_within_line = record.stderr.last().is_some_and(|byte| *byte != b'\n');
+                record.add_errors(
+                    [if is_within_line { "\n" } else { "" }, &found.omissions].concat().as_bytes(),
+                );
+            }
+            None => self.console.notify(&format!("task {index}:\n{}", found.omissions.trim_end())),
+        }
+        Ok(command.output)
     }
 
     /// The end of a failed attempt's standard output, and those of its files that fit.
@@ -166,13 +217,13 @@ impl AttemptRunner {
         &self,
         dir: &Path,
         index: u32,
-        mut stdout: Vec<u8>,
+        stdout: CapturedStdout,
         mut record: AttemptRecord,
     ) -> CommandOutput {
         let limit = if self.failed.has_room_for_output() { ATTEMPT_BYTES } else { 0 };
-        stdout.drain(..stdout.len().saturating_sub(limit as usize));
-        let CollectedFiles { files, error, .. } = self.collect_files(dir, index, limit - stdout.len() as u64);
-        if error.is_some() && dir.exists() {
+        let stdout = stdout.into_tail(limit).unwrap_or_default();
+        let (files, are_all) = self.find_files(dir, index).fitting(limit - stdout.len() as u64);
+        if !are_all && dir.exists() {
             record.add_errors(b"\n[the log omits files that are too large or cannot be read]\n");
         }
         CommandOutput {
@@ -180,6 +231,7 @@ impl AttemptRunner {
             files,
             sources: Some(TaskSources { index, files: vec![] }),
             attempt: Some(record),
+            stored: None,
         }
     }
 
@@ -187,41 +239,25 @@ impl AttemptRunner {
         Some(self.temporary.as_ref()?.path().join(dir.file_name()?))
     }
 
-    /// Renames an empty directory of an earlier attempt, which is cheaper than deleting one and creating another.
-    fn next_directory(&self) -> PathBuf {
-        let dir = self.scratch.path().join(self.started.fetch_add(1, Ordering::Relaxed).to_string());
-        if let Some(empty) = self.empty_dirs.lock().ok().and_then(|mut dirs| dirs.pop()) {
-            drop(fs::rename(empty, &dir));
-        }
-        dir
-    }
-
-    fn release(&self, dir: PathBuf, has_succeeded: bool) {
-        if has_succeeded
-            && fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_none())
-            && let Ok(mut dirs) = self.empty_dirs.lock()
-        {
-            dirs.push(dir);
-        } else {
-            remove_tree(&dir);
-        }
-    }
-
-    /// Returns the result without what is in the trace.
+    /// Returns the sources of a successful command, except in the job of an earlier release.
     fn run_in(
         &self,
         dir: &Path,
         input: &TaskInput,
         task: &Task<TaskInput>,
         AttemptTrace { log, stdout, record }: &mut AttemptTrace,
-    ) -> Result<CommandOutput, TaskError> {
+    ) -> Result<Option<TaskSources>, TaskError> {
         let paths = AttemptPaths { out: &dir.join(OUT_DIR), checkpoint: &dir.join(checkpoint::FILE_NAME) };
         let unwritable =
             |e: io::Error| TaskError::from(e).context(format_args!("cannot write to {}", dir.display()));
         fs::create_dir_all(if self.plan.has_output { paths.out } else { dir }).map_err(unwritable)?;
         let index = task.index() as u32;
         let (words, mut files) = (self.plan.words(index, &paths), self.code.stamper.for_attempt());
-        identity::add_files(&self.plan, index, &words, &paths, &mut files);
+        let named = identity::named_files(&self.plan, index, &words, &paths);
+        named.iter().for_each(|(name, role)| files.add(name, *role));
+        if self.plan.has_output {
+            attempt_dirs::record_inputs(dir, named.iter().map(|(name, _)| name)).map_err(unwritable)?;
+        }
         // An earlier release may have to read the results of its job.
         let has_sources = matches!(input, TaskInput::Values(_));
         let sources =
@@ -249,13 +285,7 @@ impl AttemptRunner {
         }
         let status =
             task.stream_command_accepting(&mut command, &self.plan.limits.ok_statuses, |event| match event {
-                CommandEvent::Stdout(bytes) if (stdout.len() + bytes.len()) as u64 > MAX_OUTPUT_BYTES => {
-                    Err(too_much_output())
-                }
-                CommandEvent::Stdout(bytes) => {
-                    stdout.extend_from_slice(bytes);
-                    Ok(())
-                }
+                CommandEvent::Stdout(bytes) => stdout.append(dir, bytes).map_err(unwritable),
                 CommandEvent::Stderr(bytes) => {
                     record.add_errors(bytes);
                     // A full disk costs the log, not the task.
@@ -269,14 +299,7 @@ impl AttemptRunner {
             Ok(status) => status.code().unwrap_or(0).to_string(),
             Err(error) => return saver.save(task, true).and(Err(error)),
         };
-        let room = MAX_OUTPUT_BYTES - stdout.len() as u64;
-        let sources = sources(true);
-        match self.collect_files(dir, index, room) {
-            CollectedFiles { error: Some(error), .. } => {
-                Err(self.keep_undelivered(dir, index, record.started_ms, error))
-            }
-            CollectedFiles { files, .. } => Ok(CommandOutput { files, sources, ..CommandOutput::default() }),
-        }
+        Ok(sources(true))
     }
 
     fn restore(&self, task: &Task<TaskInput>) -> Result<Option<ByteBuf>, TaskError> {
@@ -287,16 +310,15 @@ impl AttemptRunner {
     }
 
     /// Many programs append to the path that they get, as in `{out}.npy`. Those files are results too.
-    fn collect_files(&self, dir: &Path, index: u32, room: u64) -> CollectedFiles {
-        let (out, mut collected) = (dir.join(OUT_DIR), CollectedFiles::with_room(room));
+    fn find_files(&self, dir: &Path, index: u32) -> FoundFiles {
+        let (out, mut collected) = (dir.join(OUT_DIR), FoundFiles::default());
         if !self.plan.has_output {
             return collected;
         } else if !out.is_file() {
             collected.add(&out, &out);
         }
         for entry in WalkDir::new(dir).min_depth(1).max_depth(1).sort_by_file_name() {
-            let Ok(entry) =
-                entry.map_err(|e| collected.error = Some(format!("cannot read its output: {e}").into()))
+            let Ok(entry) = entry.map_err(|e| collected.error = Some(format!("cannot read its output: {e}")))
             else {
                 break;
             };
@@ -313,20 +335,6 @@ impl AttemptRunner {
             }
         }
         collected
-    }
-
-    /// The files of a successful command may be the only copies, as after `mv`, so they outlast the attempt.
-    fn keep_undelivered(&self, dir: &Path, index: u32, started_ms: u64, error: TaskError) -> TaskError {
-        let parent = self.data_dir.join(WORK_DIR).join("undelivered");
-        let place = parent.join(format!("{index}-{started_ms}"));
-        match fs::create_dir_all(&parent).and_then(|()| fs::rename(dir, &place)) {
-            Ok(()) => TaskError::permanent(format!(
-                "{error}. Its files stay in {} on {}, until the job is deleted",
-                place.display(),
-                self.host
-            )),
-            Err(_) => error,
-        }
     }
 
     fn command(

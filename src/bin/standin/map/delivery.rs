@@ -7,22 +7,25 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::WORK_DIR;
-use super::output_dir::{DUPLICATES, OutputDirectory};
+use super::output_dir::{DUPLICATES, OutputDirectory, StagedFiles};
 use super::plan::CommandPlan;
 use super::print_mark::PrintMark;
-use super::result::{AttemptRecord, CommandOutput};
+use super::released::ReleasedFiles;
+use super::result::{AttemptRecord, CommandOutput, StoredOutput};
 use super::run_log::{self, RunLog};
 use crate::run::{Console, create_private, labelled_lines, quoted};
-use crate::screen::count;
+use crate::screen::{count, size};
 
 /// The file in `--output` that receives the standard output of a job with several processes.
 const STDOUT_FILE: &str = "stdout";
 /// The console queues a fixed number of pieces.
 const PIECE_BYTES: u64 = 1 << 20;
+/// A transfer of this size takes long enough to need a notice.
+const NOTICEABLE_BYTES: u64 = 256 << 20;
 const SHOWN_DUPLICATES: u64 = 10;
 const SHOWN_REPETITIONS: usize = 20;
 const LINES_PER_NOTICE: usize = 1000;
@@ -36,7 +39,7 @@ impl TaskBitmap {
         self.0.get(index as usize / 8).is_some_and(|byte| byte >> (index % 8) & 1 == 1)
     }
 
-    fn insert(&mut self, index: u32) {
+    pub fn insert(&mut self, index: u32) {
         self.0.resize(self.0.len().max(index as usize / 8 + 1), 0);
         self.0[index as usize / 8] |= 1 << (index % 8);
     }
@@ -44,20 +47,29 @@ impl TaskBitmap {
 
 /// Keeps output on disk until that of all earlier tasks has been printed.
 struct OutputSpool {
+    dir: PathBuf,
     file: File,
     end: u64,
     held: BTreeMap<u32, Range<u64>>,
 }
 
 impl OutputSpool {
-    fn put(&mut self, index: u32, bytes: &[u8]) -> io::Result<()> {
-        if !bytes.is_empty() {
-            let start = if self.held.is_empty() { 0 } else { self.end };
-            self.file.write_all_at(bytes, start)?;
-            self.end = start + bytes.len() as u64;
-            self.held.insert(index, start..self.end);
+    /// Returns the empty range at which the output of the next task starts.
+    fn begin(&self) -> Range<u64> {
+        if self.held.is_empty() { 0..0 } else { self.end..self.end }
+    }
+
+    fn append(&self, range: &mut Range<u64>, bytes: &[u8]) -> Result<(), String> {
+        let written = self.file.write_all_at(bytes, range.end);
+        range.end += bytes.len() as u64;
+        written.map_err(|e| format!("cannot keep output in {} until it is printed: {e}", self.dir.display()))
+    }
+
+    fn hold(&mut self, index: u32, range: Range<u64>) {
+        if !range.is_empty() {
+            self.end = range.end;
+            self.held.insert(index, range);
         }
-        Ok(())
     }
 
     /// Takes the next piece of the output of the lowest task.
@@ -70,6 +82,17 @@ impl OutputSpool {
     }
 }
 
+/// The result whose stored output is arriving. Nothing of it is visible until all of it has arrived.
+struct IncomingResult {
+    index: u32,
+    output: CommandOutput,
+    /// The number of stored bytes so far.
+    offset: u64,
+    /// Its place in the spool.
+    stdout: Range<u64>,
+    files: StagedFiles,
+}
+
 pub struct Delivery {
     plan: Arc<CommandPlan>,
     console: Console,
@@ -80,6 +103,8 @@ pub struct Delivery {
     next: u32,
     spool: OutputSpool,
     files: Option<OutputDirectory>,
+    incoming: Option<IncomingResult>,
+    released: Option<Arc<ReleasedFiles>>,
     has_received_file: bool,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
@@ -116,8 +141,10 @@ impl Delivery {
             succeeded: 0,
             failed: BTreeSet::new(),
             next: 0,
-            spool: OutputSpool { file, end: 0, held: BTreeMap::new() },
+            spool: OutputSpool { dir: spool_dir.into(), file, end: 0, held: BTreeMap::new() },
             files: output.map(OutputDirectory::create).transpose()?,
+            incoming: None,
+            released: None,
             has_received_file: false,
             stdout_file: None,
             print_mark: None,
@@ -140,6 +167,11 @@ impl Delivery {
     /// For a process that a restore can restart. Fails if it has printed output before that.
     pub fn refuse_repeated_output(&mut self, work_dir: &Path) -> Result<(), String> {
         PrintMark::open(work_dir).map(|mark| self.print_mark = Some(mark))
+    }
+
+    /// Skips the files that an earlier run has released, and notes those that this one can release.
+    pub fn track_releases(&mut self, released: Option<Arc<ReleasedFiles>>) {
+        self.released = released;
     }
 
     /// Lets a later run with other inputs find the job in this directory.
@@ -194,21 +226,85 @@ impl Delivery {
         }
     }
 
-    /// Delivers a result, unless the task has one. This is cancel safe.
-    pub async fn deliver(&mut self, index: u32, output: &CommandOutput) -> Result<(), String> {
-        self.accept(index, output)?;
+    /// Delivers a result, unless the task has one. If it has stored output, [`Self::add_piece`] must provide what is
+    /// [awaited](Self::awaited). This is cancel safe.
+    pub async fn deliver(&mut self, index: u32, output: CommandOutput) -> Result<(), String> {
+        let is_begun = self.incoming.as_ref().is_some_and(|it| it.index == index && it.output == output);
+        if index < self.plan.count() && !self.received.contains(index) && !is_begun {
+            self.begin(index, output)?;
+            self.write_piece(&[])?;
+        }
         self.print_ready().await
     }
 
-    fn accept(&mut self, index: u32, output: &CommandOutput) -> Result<(), String> {
-        if index >= self.plan.count() || self.received.contains(index) {
+    /// The task whose stored output is incomplete, and the offset of its next piece.
+    pub fn awaited(&self) -> Option<(u32, u64)> {
+        self.incoming.as_ref().map(|incoming| (incoming.index, incoming.offset))
+    }
+
+    /// Takes the next bytes of the output that is awaited. This is cancel safe.
+    pub async fn add_piece(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.write_piece(bytes)?;
+        self.print_ready().await
+    }
+
+    fn discard_incoming(&mut self) {
+        if let Some((incoming, dir)) = self.incoming.take().zip(self.files.as_ref()) {
+            dir.discard(&incoming.files);
+        }
+    }
+
+    fn begin(&mut self, index: u32, mut output: CommandOutput) -> Result<(), String> {
+        self.discard_incoming();
+        self.has_received_file |= !output.files.is_empty();
+        if let Some((released, dir)) = self.released.as_ref().zip(self.files.as_mut()) {
+            released.take_reused().iter().for_each(|(owner, name)| dir.reserve(*owner, name));
+            if released.is_in_output(&output) == Some(true) {
+                // The earlier run may have stopped between the receipt and the release.
+                released.note_delivered(&output);
+                output.files.drain(..).for_each(|file| _ = dir.claim(file.name()));
+                output.stored.iter_mut().for_each(|stored| stored.files = None);
+            }
+        }
+        if let bytes @ NOTICEABLE_BYTES.. = output.stored.as_ref().map_or(0, StoredOutput::bytes) {
+            let task = self.plan.describe(index);
+            self.console.notify(&format!("delivering the {} of task {index} ({task})", size(bytes)));
+        }
+        let mut stdout = self.spool.begin();
+        self.spool.append(&mut stdout, &output.stdout)?;
+        self.incoming =
+            Some(IncomingResult { index, output, offset: 0, stdout, files: StagedFiles::default() });
+        Ok(())
+    }
+
+    fn write_piece(&mut self, bytes: &[u8]) -> Result<(), String> {
+        let Some(mut incoming) = self.incoming.take() else { return Ok(()) };
+        let stored = incoming.output.stored.as_ref();
+        let unprinted = stored.map_or(0, StoredOutput::stdout_bytes).saturating_sub(incoming.offset);
+        let (stdout, contents) = bytes.split_at(unprinted.min(bytes.len() as u64) as usize);
+        self.spool.append(&mut incoming.stdout, stdout)?;
+        if let Some(dir) = &self.files {
+            dir.stage(&mut incoming.files, &incoming.output.files, contents)?;
+        }
+        incoming.offset += bytes.len() as u64;
+        if incoming.offset < stored.map_or(0, StoredOutput::bytes) {
+            self.incoming = Some(incoming);
             return Ok(());
         }
-        for file in &output.files {
-            let Some(dir) = &mut self.files else { break };
-            self.has_received_file = true;
+        self.publish_files(&incoming)?;
+        self.accept(incoming);
+        Ok(())
+    }
+
+    fn publish_files(
+        &mut self,
+        IncomingResult { index, output, files, .. }: &IncomingResult,
+    ) -> Result<(), String> {
+        let Some(dir) = &mut self.files else { return Ok(()) };
+        let earlier_duplicates = self.duplicates;
+        for (number, file) in output.files.iter().enumerate() {
             let has_warned = dir.first_replaced.is_some();
-            let taken = dir.store(index, file)?;
+            let is_free = dir.store(*index, files, number, file.name())?;
             if let Some(path) = dir.first_replaced.as_ref().filter(|_| !has_warned) {
                 self.console.notify(&format!(
                     "replaced {}, which had other content, and may replace more files. To keep the files of an \
@@ -216,10 +312,9 @@ impl Delivery {
                     path.display()
                 ));
             }
-            let Some(name) = taken else { continue };
-            self.duplicates += 1;
-            if self.duplicates <= SHOWN_DUPLICATES {
-                let (task, name) = (self.plan.describe(index), name.display());
+            self.duplicates += u64::from(!is_free);
+            if !is_free && self.duplicates <= SHOWN_DUPLICATES {
+                let (task, name) = (self.plan.describe(*index), file.name().display());
                 let place = dir.path.join(DUPLICATES).join(index.to_string());
                 let text = format!(
                     "task {index} ({task}) wrote {name}, whose name is taken; it is in {}",
@@ -228,8 +323,14 @@ impl Delivery {
                 self.console.notify(&text);
             }
         }
-        let spooled = self.spool.put(index, &output.stdout);
-        spooled.map_err(|e| format!("cannot keep output until that of earlier tasks has arrived: {e}"))?;
+        if let Some(released) = self.released.as_ref().filter(|_| self.duplicates == earlier_duplicates) {
+            released.note_delivered(output);
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, IncomingResult { index, output, stdout, .. }: IncomingResult) {
+        self.spool.hold(index, stdout);
         if let Some(attempt) = &output.attempt {
             let errors = self.log_attempt(index, attempt);
             self.errors += &errors;
@@ -238,7 +339,6 @@ impl Delivery {
         self.received.insert(index);
         self.succeeded += 1;
         self.failed.remove(&index);
-        Ok(())
     }
 
     /// The output continues without this task's, so no result for it may follow once something has been printed.
@@ -276,6 +376,7 @@ impl Delivery {
 
     /// Prints the remaining output, makes everything durable, and lists the failed tasks.
     pub async fn finish(&mut self) -> Result<(), String> {
+        self.discard_incoming();
         self.print_below(u32::MAX).await?;
         self.console.flush_output().await?;
         if let Some(files) = &self.files {
@@ -366,6 +467,7 @@ impl Delivery {
 mod tests {
     use super::*;
     use crate::map::plan::tests::plan;
+    use crate::map::result::{FileDetails, TaskFile};
 
     #[tokio::test]
     async fn output_is_in_input_order_and_appears_once_whatever_the_order_of_arrival() {
@@ -387,11 +489,35 @@ mod tests {
         for (index, text, printed) in arrivals {
             let output =
                 CommandOutput { stdout: text.as_bytes().to_vec().into(), ..CommandOutput::default() };
-            delivery.deliver(index, &output).await.unwrap();
+            delivery.deliver(index, output).await.unwrap();
             assert_eq!(std::fs::read_to_string(&staged).unwrap(), printed);
         }
         delivery.finish().await.unwrap();
         assert_eq!(std::fs::read_to_string(dir.path().join(STDOUT_FILE)).unwrap(), "adegg");
         assert!(!delivery.is_complete());
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_transfer_continues_only_for_the_same_result() {
+        let (dir, plan) = (tempfile::tempdir().unwrap(), Arc::new(plan("x", None, &["n=0"]).unwrap()));
+        let console = Console::start(false).unwrap();
+        let mut delivery = Delivery::to_stdout(plan, Some(dir.path()), dir.path(), &console).unwrap();
+        delivery.redirect_stdout().unwrap();
+        let result = |key: &str| {
+            let handle = |bytes: u64| serde_json::from_value(serde_json::json!([key, 0, bytes])).unwrap();
+            let details = Some(FileDetails { stored_bytes: 3, modified: (0, 0) });
+            let file = TaskFile { path: b"f".to_vec().into(), mode: 0o600, content: vec![].into(), details };
+            let stored = Some(StoredOutput { stdout: handle(2), files: handle(3) });
+            CommandOutput { files: vec![file], stored, ..CommandOutput::default() }
+        };
+        for (key, offset, piece) in [("old", 0, "xxx"), ("new", 0, "ab1"), ("new", 3, "23")] {
+            assert!(!dir.path().join("f").exists());
+            delivery.deliver(0, result(key)).await.unwrap();
+            assert_eq!(delivery.awaited(), Some((0, offset)));
+            delivery.add_piece(piece.as_bytes()).await.unwrap();
+        }
+        delivery.finish().await.unwrap();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        assert_eq!([read(STDOUT_FILE), read("f")], ["ab", "123"]);
     }
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use standin::job::Parameters;
 
 use super::plan::{AttemptPaths, CommandPlan, CommandTemplate, has_word};
-use crate::file_stamps::{FileRole, FileStamp, FileStamper, TaskFiles, WHOLE_BYTES, sample};
+use super::result::CommandOutput;
+use crate::file_stamps::{FileRole, FileStamp, FileStamper, WHOLE_BYTES, sample};
 use crate::run::{find_program, hash_of, quoted};
 
 /// The name of the stage. Earlier releases have added the digest of the plan.
@@ -111,8 +112,18 @@ impl CommandCode {
         if self.uses_index && sources.index as usize != index {
             return Err("the command uses the index, which has changed".into());
         }
-        let value = || self.plan.values(index as u32).first().map(|value| quoted(value)).unwrap_or_default();
-        self.stamper.check(&sources.files, &|| format!("--redo {}", value()))
+        self.stamper.check(&sources.files, &|| redo_option(&self.plan, index as u32))
+    }
+
+    /// Says why a result is no longer valid.
+    pub fn check_result(&self, index: usize, output: &CommandOutput) -> Result<(), String> {
+        let mut statuses = [0].iter().chain(&self.plan.limits.ok_statuses);
+        match &output.attempt {
+            Some(attempt) if !statuses.any(|status| attempt.status == status.to_string()) => {
+                Err("--ok-status has changed".into())
+            }
+            _ => self.check(index, output.sources.as_ref()),
+        }
     }
 
     pub fn parameters(&self) -> Parameters {
@@ -149,20 +160,17 @@ fn expanded_words(script: &[u8], variables: &[(String, OsString)]) -> Vec<OsStri
         .collect()
 }
 
-/// Adds the files that a task's values name, alone or as a part of an argument.
-pub fn add_files(
+/// The paths that a task's values name, alone or as a part of an argument.
+pub fn named_files(
     plan: &CommandPlan,
     index: u32,
     words: &[OsString],
     paths: &AttemptPaths<'_>,
-    files: &mut TaskFiles<'_>,
-) {
+) -> Vec<(PathBuf, FileRole)> {
     let values = plan.values(index);
     let dir = plan.workdir(index, paths).unwrap_or_default();
-    for value in &values {
-        files.add(value.as_ref(), FileRole::Input);
-        files.add(&dir.join(value), FileRole::Input);
-    }
+    let inputs = values.iter().flat_map(|value| [PathBuf::from(value), dir.join(value)]);
+    let mut files = Vec::from_iter(inputs.map(|name| (name, FileRole::Input)));
     let derived = match plan.template() {
         CommandTemplate::Direct(template) => {
             let replaced = words.iter().zip(template).filter(|(word, fixed)| word.as_bytes() != &fixed[..]);
@@ -178,9 +186,8 @@ pub fn add_files(
     };
     let is_scratch = |name: &Path| paths.out.parent().is_some_and(|scratch| name.starts_with(scratch));
     let names = derived.iter().flat_map(|word| possible_paths(word.as_bytes())).map(|name| dir.join(name));
-    for name in names.filter(|it| !is_scratch(it)) {
-        files.add(&name, FileRole::Derived);
-    }
+    files.extend(names.filter(|it| !is_scratch(it)).map(|name| (name, FileRole::Derived)));
+    files
 }
 
 /// What a result or a checkpoint depends on, apart from the task's values. Jobs store it.
@@ -206,6 +213,11 @@ pub fn chosen_tasks(plan: &CommandPlan, values: &[OsString]) -> Result<Vec<u32>,
     tasks.sort_unstable();
     tasks.dedup();
     Ok(tasks)
+}
+
+/// The option that repeats a task.
+pub fn redo_option(plan: &CommandPlan, index: u32) -> String {
+    format!("--redo {}", plan.values(index).first().map(|value| quoted(value)).unwrap_or_default())
 }
 
 /// The value of the setting `redo` for these tasks.

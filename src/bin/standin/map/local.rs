@@ -12,13 +12,13 @@ use standin::job::{JobError, ReusePreview, Settings};
 
 use super::delivery::Delivery;
 use super::plan::CommandPlan;
-use super::process::{self, MapError, MapProcess, OutcomeSink};
+use super::process::{self, DataPlace, MapError, MapProcess, OutcomeSink};
 use super::{WORK_DIR, related};
 use crate::jobs::directory::{OUTCOME, REPORT, is_store};
 use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
 use crate::reporter::RunSummary;
-use crate::run::{Console, LaunchArguments, SUPERVISED_VARIABLE, find_program, hash_of};
+use crate::run::{Console, LaunchArguments, SUPERVISED_VARIABLE, default_parent, find_program, hash_of};
 use crate::screen::size;
 
 /// These differ between the attempts of one task.
@@ -65,9 +65,14 @@ fn locate(
     resumes: bool,
 ) -> Result<(PathBuf, Option<PathBuf>), String> {
     let parent = std::path::absolute(launch.parent_dir()).map_err(|e| format!("--dir: {e}"))?;
-    let dir = parent.join(job_name(plan)?);
-    let edited = || related::edited_job(plan, &parent, resumes).map(|job| job.path);
-    Ok((dir.clone(), if is_store(&dir) { Some(dir) } else { edited() }))
+    let name = job_name(plan)?;
+    let find = |parent: &Path| {
+        let same = Some(parent.join(&name)).filter(|dir| is_store(dir));
+        same.or_else(|| related::edited_job(plan, parent, resumes).map(|job| job.path))
+    };
+    // A user adds `--dir` when the job has filled the disk of the default directory.
+    let kept = find(&parent).or_else(|| launch.has_dir().then(|| find(&default_parent()))?);
+    Ok((parent.join(name), kept))
 }
 
 /// Opens the job of an earlier run, or a new one.
@@ -102,7 +107,13 @@ fn prepare(
             // A concurrent command with another list may have taken it.
             let Ok(Some(job)) = OwnJob::open_existing(kept) else { return lock(OwnJob::open(dir)) };
             lock(OwnJob::open(dir.clone()))?.delete()?;
-            console.notify(related::EDITED_NOTICE);
+            if job.dir.parent() != dir.parent() {
+                console
+                    .notify(&format!("moving the job of an earlier run from {} to --dir", job.dir.display()));
+            }
+            if job.dir.file_name() != dir.file_name() {
+                console.notify(related::EDITED_NOTICE);
+            }
             job.move_to(&dir)
         }
     }
@@ -122,6 +133,7 @@ fn own_settings(job: &OwnJob, plan: &CommandPlan, resolved: &Settings) -> Result
 pub fn preview(
     plan: &Arc<CommandPlan>,
     launch: &LaunchArguments,
+    output: Option<&Path>,
     resumes: bool,
 ) -> Result<Option<ReusePreview>, String> {
     let resolved = Settings::default().resolved().map_err(|e| e.to_string())?;
@@ -137,7 +149,11 @@ pub fn preview(
     // A process replaces them, and `standin tasks` still needs those of the last run.
     let records = [OUTCOME, REPORT].map(|name| (job.dir.join(name), fs::read(job.dir.join(name))));
     let runtime = machine::runtime()?;
-    let preview = runtime.block_on(process::preview(plan, settings));
+    let preview = runtime.block_on(process::preview(
+        plan,
+        settings,
+        DataPlace::Own { output, has_dir: launch.has_dir() },
+    ));
     let preview = preview.map_err(|error| error.report(&console));
     runtime.block_on(console.flush_briefly());
     drop(runtime);
@@ -201,7 +217,9 @@ pub fn run(
             related::record(plan, &job.dir, !is_store(&job.dir));
         }
         settings.redo.clone_from(&redo);
-        let process = MapProcess::start(plan, settings, launch.variables(), console).await?;
+        let place =
+            if is_own { DataPlace::Own { output, has_dir: launch.has_dir() } } else { DataPlace::Settings };
+        let process = MapProcess::start(plan, settings, place, launch.variables(), console).await?;
         let (needed, found) = (plan.limits.memory_bytes, process.job.task_memory());
         if !is_shared && needed > found {
             return Err(format!("--memory {}: this machine has {}", size(needed), size(found)).into());
@@ -212,6 +230,7 @@ pub fn run(
         }
         let work_dir = process.data_dir().join(WORK_DIR);
         let mut delivery = Delivery::to_stdout(plan.clone(), output, &work_dir, console)?;
+        delivery.track_releases(process.released.clone());
         if is_shared {
             delivery.redirect_stdout()?;
         } else if resolved.savepoints.is_some() {

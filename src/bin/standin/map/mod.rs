@@ -4,13 +4,17 @@
 //! - `identity` says when a stored result is still valid.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose
 //!   `error_log` it keeps. An attempt returns a `result`, or leaves its evidence among the `failed_attempts`.
+//! - `attempt_dirs` keeps the files of a command until the job has them. `task_files` adds them and the
+//!   `captured_stdout` to the result, or stores them in the cluster if they are large.
 //! - `delivery` prints the results in order, and puts their files into the `output_dir`. A `print_mark`
 //!   keeps it from printing them again after a restore. It also writes the `run_log`.
-//! - `local` provides the settings of a job on this machine. On hosts, `run` launches the processes, and reads their
-//!   results as `records`.
+//! - `local` provides the settings of a job on this machine, whose delivered files are `released`. On hosts, `run`
+//!   launches the processes, and reads their results as `records`, with the large ones from the `output_server`.
 //! - `related` finds a kept job that has the same command, but other inputs or other machines.
 
 mod attempt;
+mod attempt_dirs;
+mod captured_stdout;
 mod checkpoint;
 pub mod delivery;
 pub mod error_log;
@@ -19,11 +23,13 @@ mod identity;
 mod inputs;
 mod local;
 mod output_dir;
+mod output_server;
 pub mod plan;
 mod print_mark;
 mod process;
 pub mod records;
 mod related;
+mod released;
 mod result;
 pub mod run_log;
 mod sheet;
@@ -135,6 +141,11 @@ pub struct MapArguments {
     /// seconds.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = quantities::duration)]
     grace: Duration,
+    /// Replicate a task's {checkpoint} at most this often, and when the task is told to stop.
+    ///
+    /// By default, the interval grows with the size of the checkpoint and the age of the attempt, up to 5 minutes.
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
+    save_interval: Option<Duration>,
     /// Number of GPUs for each task
     #[arg(long, value_name = "N", default_value_t = 0)]
     gpus: u16,
@@ -243,7 +254,11 @@ impl MapArguments {
             related::notice(&plan, &self.launch.parent_dir(), &self.launch)
                 .inspect(|notice| console.notify(notice));
         }
-        let job = kept.unwrap_or_else(|| HostJob { name: self.launch.name_or(name), is_edited: false });
+        let job = kept.unwrap_or_else(|| HostJob {
+            name: self.launch.name_or(name),
+            is_edited: false,
+            access: None,
+        });
         if self.reads_stdin() {
             console.notify(&format!(
                 "to reattach or resume, give the same inputs on standard input. To stop the job without them, use \
@@ -273,7 +288,7 @@ impl MapArguments {
             }
             None
         } else {
-            local::preview(plan, &self.launch, resumes)?
+            local::preview(plan, &self.launch, self.output.as_deref(), resumes)?
         };
         if let Some(preview) = &preview {
             let redone = chosen
@@ -317,6 +332,7 @@ impl MapArguments {
             memory_bytes: self.memory.unwrap_or(0),
             ok_statuses: self.ok_status.clone(),
             has_private_tmp: self.private_tmp,
+            save_interval: self.save_interval,
         };
         let variables = self.launch.digest_of_variables();
         let mut plan = CommandPlan::new(template, parameters, self.output.is_some(), variables, limits)?;

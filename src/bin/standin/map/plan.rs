@@ -52,6 +52,8 @@ pub struct TaskLimits {
     /// The exit statuses that count as success, besides 0.
     pub ok_statuses: Vec<u8>,
     pub has_private_tmp: bool,
+    #[serde(default)]
+    pub save_interval: Option<Duration>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,17 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Resource, Signal, getpid, getrlimit, kill_process};
+use standin::actor::Copies;
 use standin::job::{Job, JobError, Map, ReusePreview, Settings, Task, TaskError};
-use standin::report::Report;
+use standin::report::{BlockerKind, Report};
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::attempt::AttemptRunner;
+use super::attempt_dirs::AttemptDirs;
 use super::delivery::Delivery;
-use super::identity::{CommandCode, STAGE, TaskInput, values_text};
+use super::identity::{CommandCode, STAGE, TaskInput, redo_option, values_text};
+use super::output_server::OutputServer;
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
+use super::released::ReleasedFiles;
 use super::result::CommandOutput;
+use super::task_files::OutputPacker;
 use super::{WORK_DIR, failed_attempts};
 use crate::machine::{GPU, gpu_count, leave_within, runtime};
 use crate::run::{Console, progress_of, write_atomically};
@@ -31,6 +37,15 @@ const PROBING_TASKS: u32 = 10;
 const DESCRIPTORS_PER_TASK: u64 = 3;
 const OWN_DESCRIPTORS: u64 = 64;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Unless the settings give a number, large output has this many copies besides the first. With majority copies, each
+/// of three machines would need room for all of it.
+const OUTPUT_COPIES: u8 = 1;
+/// The wait for a launcher is announced after this time.
+const PICKUP_NOTICE: Duration = Duration::from_secs(10);
+/// The library takes a wait for the result that lasts a minute for a mistake of the program, so it starts again.
+const RESULT_WAIT: Duration = Duration::from_secs(45);
+const SHOWN_LOSSES: usize = 20;
 /// From this level of the cluster's log, a stage can declare its parameters.
 const REUSE_LEVEL: u64 = 8;
 const POSITIONAL_NOTICE: &str = "an earlier release has started this job, so changes of its scripts and input files \
@@ -74,7 +89,7 @@ impl MapError {
 /// Where a process puts the outcomes of the tasks.
 pub enum OutcomeSink<'a> {
     User(&'a mut Delivery),
-    Launcher(RecordFile),
+    Launcher(RecordFile, &'a OutputServer),
 }
 
 fn unwritable(error: &std::io::Error) -> String {
@@ -82,25 +97,86 @@ fn unwritable(error: &std::io::Error) -> String {
 }
 
 impl OutcomeSink<'_> {
-    async fn take(&mut self, index: u32, output: Option<CommandOutput>) -> Result<(), String> {
-        match (self, output) {
-            (Self::User(delivery), Some(output)) => delivery.deliver(index, &output).await,
-            (Self::User(delivery), None) => {
-                delivery.note_failure(index);
-                delivery.print_ready().await
-            }
-            (Self::Launcher(file), output) => {
+    /// Returns false if the task's stored output no longer exists.
+    async fn take(&mut self, index: u32, output: Option<CommandOutput>, job: &Job) -> Result<bool, MapError> {
+        let delivery = match self {
+            Self::User(delivery) => delivery,
+            Self::Launcher(file, server) => {
+                if output.as_ref().is_some_and(|output| output.stored.is_some()) {
+                    server.offer(index)?;
+                }
                 let record =
                     output.map_or(ResultRecord::Failure(index), |it| ResultRecord::Output(index, it));
-                file.append(record).map_err(|e| unwritable(&e))
+                return Ok(file.append(record).map(|()| true).map_err(|e| unwritable(&e))?);
+            }
+        };
+        let (has_failed, stored) = (output.is_none(), output.as_ref().and_then(|it| it.stored.clone()));
+        if let Some(output) = output {
+            delivery.deliver(index, output).await?;
+        }
+        let mut is_lost = false;
+        while let Some(stored) = stored.as_ref().filter(|_| !is_lost)
+            && let Some((_, offset)) = delivery.awaited().filter(|(awaited, _)| *awaited == index)
+        {
+            match stored.read_piece(job, offset).await {
+                Err(JobError::Stage(_)) => is_lost = true,
+                piece => delivery.add_piece(&piece?).await?,
             }
         }
+        if has_failed || is_lost {
+            delivery.note_failure(index);
+            delivery.print_ready().await?;
+        }
+        Ok(!is_lost)
     }
 
     async fn finish(&mut self) -> Result<(), String> {
         match self {
             Self::User(delivery) => delivery.finish().await,
-            Self::Launcher(file) => file.sync().map_err(|e| unwritable(&e)),
+            Self::Launcher(file, _) => file.sync().map_err(|e| unwritable(&e)),
+        }
+    }
+}
+
+/// Who has chosen the data directory.
+#[derive(Clone, Copy)]
+pub enum DataPlace<'a> {
+    /// This command, for a job with one process. `output` and `has_dir` are its options.
+    Own {
+        output: Option<&'a Path>,
+        has_dir: bool,
+    },
+    Host,
+    Settings,
+}
+
+impl DataPlace<'_> {
+    /// The directory for files that must outlast the job. It is on the file system of the data directory.
+    fn kept_dir(self, data_dir: &Path) -> PathBuf {
+        match self {
+            Self::Own { .. } | Self::Host => data_dir.with_file_name("kept"),
+            Self::Settings => data_dir.join(WORK_DIR).join("kept"),
+        }
+    }
+
+    /// Only a job with one process and no savepoints has all readers of its values here.
+    fn released_files(self, data_dir: &Path) -> Result<Option<Arc<ReleasedFiles>>, String> {
+        let Self::Own { output: Some(output), .. } = self else { return Ok(None) };
+        ReleasedFiles::open(data_dir, output).map(|released| Some(released.into()))
+    }
+
+    fn advice_to_move(self) -> &'static str {
+        match self {
+            Self::Own { has_dir: false, .. } => {
+                "stop the command, and add --dir DIR, which moves the job there"
+            }
+            Self::Own { .. } => {
+                "stop the command, move that directory into another one, and name that with --dir"
+            }
+            Self::Host => {
+                "run the command with --stop, and then with another --dir, which moves the job there"
+            }
+            Self::Settings => "stop this process, move that directory, and change the setting `data-dir`",
         }
     }
 }
@@ -110,6 +186,8 @@ pub struct MapProcess {
     pub job: Job,
     plan: Arc<CommandPlan>,
     runner: Arc<AttemptRunner>,
+    pub released: Option<Arc<ReleasedFiles>>,
+    advice_to_move: &'static str,
     console: Console,
     shows_progress: bool,
     leave_within: Duration,
@@ -122,6 +200,7 @@ impl MapProcess {
     pub async fn start(
         plan: &Arc<CommandPlan>,
         mut settings: Settings,
+        place: DataPlace<'_>,
         variables: Vec<(String, String)>,
         console: &Console,
     ) -> Result<Self, MapError> {
@@ -140,10 +219,19 @@ impl MapProcess {
             console.notify(POSITIONAL_NOTICE);
         }
         let data_dir = job.data_dir().ok_or_else(|| "cannot use the data directory".to_owned())?;
-        let runner = AttemptRunner::new(plan.clone(), variables, data_dir, console.clone());
+        let has_copies = resolved.value_copies.or(resolved.copies).is_some();
+        let copies = (!has_copies).then_some(Copies::Count(OUTPUT_COPIES));
+        let (packer, kept) = (OutputPacker { runtime: Handle::current(), copies }, place.kept_dir(data_dir));
+        let runner =
+            AttemptDirs::open(data_dir, kept, &plan.digest, resolved.redo.is_some(), console.clone())
+                .and_then(|dirs| {
+                    AttemptRunner::new(plan.clone(), variables, data_dir, dirs, packer, console.clone())
+                });
         let runner = Arc::new(runner.map_err(|e| format!("cannot write to {}: {e}", data_dir.display()))?);
         let shows_progress = resolved.job_progress != Some(false);
         Ok(Self {
+            released: place.released_files(data_dir)?,
+            advice_to_move: place.advice_to_move(),
             job,
             plan: plan.clone(),
             runner,
@@ -188,8 +276,15 @@ impl MapProcess {
 
     /// Takes part in all tasks, and ends the job.
     pub async fn run(&self, mut sink: OutcomeSink<'_>) -> Result<(), MapError> {
+        let server = if let OutcomeSink::Launcher(_, server) = sink { Some(server) } else { None };
+        let serve = async {
+            let Some(server) = server else { return std::future::pending().await };
+            server.serve(&self.job).await
+        };
         let failure = tokio::select! {
             failure = self.run_tasks(&mut sink) => failure,
+            never = serve => never,
+            never = self.explain_full_disk() => never,
             never = self.inform_user() => never,
         };
         self.console.show_progress(None);
@@ -244,13 +339,14 @@ impl MapProcess {
     /// Returns why the job has failed, if it has.
     async fn run_tasks(&self, sink: &mut OutcomeSink<'_>) -> Result<Option<String>, MapError> {
         let (runner, total) = (self.runner.clone(), self.plan.count());
-        let TaskLimits { attempts, timeout, grace, gpus, keep_going, cores, memory_bytes, .. } =
-            self.plan.limits;
+        let TaskLimits {
+            attempts, timeout, grace, gpus, keep_going, cores, memory_bytes, save_interval, ..
+        } = self.plan.limits;
         let run = move |input: &_, task: &_| runner.run(input, task);
         let stage = if self.is_positional {
             self.job.run(&positional_name(&self.plan), (0..total).map(TaskInput::Index), run)
         } else {
-            declared_stage(&self.job, &self.plan, self.runner.code.clone(), run)
+            declared_stage(&self.job, &self.plan, self.runner.code.clone(), self.released.clone(), run)
         };
         let stage = stage
             .attempts(attempts)
@@ -259,6 +355,8 @@ impl MapProcess {
             .cores(cores.unwrap_or(0))
             .memory(memory_bytes);
         let stage = self.concurrency().into_iter().fold(stage, Map::concurrency);
+        let stage = save_interval.into_iter().fold(stage, Map::save_interval);
+        let mut lost = vec![];
         let mut results = timeout.into_iter().fold(stage, |stage, limit| stage.timeout(limit)).results();
         let (mut failed, mut failed_probes, mut may_stop) = (0, 0, !keep_going && total > PROBING_TASKS);
         while let Some(outcome) = results.next().await {
@@ -270,14 +368,84 @@ impl MapProcess {
             may_stop &= output.is_none();
             failed += u64::from(output.is_none());
             failed_probes += u32::from(index < PROBING_TASKS);
-            sink.take(index, output).await?;
+            self.runner.dirs.note_outcome(index, output.as_ref());
+            if !sink.take(index, output, &self.job).await? {
+                lost.push(index);
+            }
+            if let Some(batch) = self.released.as_deref().map(ReleasedFiles::take_batch).transpose()?
+                && !batch.is_empty()
+            {
+                self.job.release(&batch).await?;
+            }
             if may_stop && failed_probes == PROBING_TASKS {
                 return Ok(Some(format!(
                     "the first {PROBING_TASKS} tasks have all failed; correct the cause, or add --keep-going"
                 )));
             }
         }
-        Ok((failed > 0).then(|| format!("{} failed", count(failed, "task has", "tasks have"))))
+        if let OutcomeSink::Launcher(file, server) = sink
+            && server.has_offers()
+        {
+            file.append(ResultRecord::End).map_err(|e| unwritable(&e))?;
+            lost = self.await_launcher(server).await?;
+        }
+        let failure = (failed > 0).then(|| format!("{} failed", count(failed, "task has", "tasks have")));
+        Ok(self.describe_losses(&lost).or(failure))
+    }
+
+    /// Waits until a launcher has fetched the stored output, from any host. Returns the tasks whose output is lost.
+    async fn await_launcher(&self, server: &OutputServer) -> Result<Vec<u32>, JobError> {
+        let ended_elsewhere = async {
+            loop {
+                if let Ok(outcome) = timeout(RESULT_WAIT, self.job.result::<()>()).await {
+                    return outcome;
+                }
+            }
+        };
+        let explain = async {
+            sleep(PICKUP_NOTICE).await;
+            self.console.notify(
+                "all tasks have ended, and the job stays open until its command has fetched their output; if that \
+                 command has been detached, run it again",
+            );
+            std::future::pending().await
+        };
+        tokio::select! {
+            lost = server.until_received() => Ok(lost),
+            outcome = ended_elsewhere => outcome.map(|()| vec![]),
+            never = explain => never,
+        }
+    }
+
+    fn describe_losses(&self, lost: &[u32]) -> Option<String> {
+        let options =
+            Vec::from_iter(lost.iter().take(SHOWN_LOSSES).map(|index| redo_option(&self.plan, *index)));
+        (!lost.is_empty()).then(|| {
+            let tasks = count(lost.len() as u64, "task", "tasks");
+            format!(
+                "all copies of the output of {tasks} are lost; run the command again with {}",
+                options.join(" ")
+            )
+        })
+    }
+
+    /// The library's blocker knows neither this machine's directory nor the command's options.
+    async fn explain_full_disk<Never>(&self) -> Never {
+        let node = self.job.peer().node_id().to_string();
+        loop {
+            sleep(DISK_CHECK_INTERVAL).await;
+            let blockers = self.job.peer().report().blockers;
+            let mut waits = blockers.iter().filter(|it| it.kind == BlockerKind::Disk).map(|it| &it.awaited);
+            if waits.any(|awaited| awaited.split([' ', ',']).any(|word| word == node)) {
+                break;
+            }
+        }
+        self.console.notify(&format!(
+            "the full disk is that of {}. To continue on another one with all results, {}",
+            self.data_dir().display(),
+            self.advice_to_move
+        ));
+        std::future::pending().await
     }
 
     async fn inform_user<Never>(&self) -> Never {
@@ -309,14 +477,14 @@ fn declared_stage(
     job: &Job,
     plan: &CommandPlan,
     code: Arc<CommandCode>,
+    released: Option<Arc<ReleasedFiles>>,
     run: impl Fn(&TaskInput, &Task<TaskInput>) -> Result<CommandOutput, TaskError> + Send + Sync + 'static,
 ) -> Map<CommandOutput> {
-    let statuses = Vec::from_iter([0].iter().chain(&plan.limits.ok_statuses).map(u8::to_string));
     job.run(STAGE, (0..plan.count()).map(|index| TaskInput::Values(values_text(plan, index))), run)
         .parameters(code.parameters())
-        .reuse_if(move |index, output| match &output.attempt {
-            Some(attempt) if !statuses.contains(&attempt.status) => Err("--ok-status has changed".into()),
-            _ => code.check(index, output.sources.as_ref()),
+        .reuse_if(move |index, output| {
+            code.check_result(index, output)?;
+            released.as_ref().map_or(Ok(()), |released| released.check_reuse(index as u32, output))
         })
 }
 
@@ -324,6 +492,7 @@ fn declared_stage(
 pub async fn preview(
     plan: &Arc<CommandPlan>,
     mut settings: Settings,
+    place: DataPlace<'_>,
 ) -> Result<Option<ReusePreview>, MapError> {
     settings.job_progress = Some(false);
     let job = Job::start_with(settings.identified_by("map", [&plan.digest]), |peer| peer).await?;
@@ -331,8 +500,9 @@ pub async fn preview(
         eprintln!("standin: all commands are listed, because an earlier release has started the kept job");
         return Ok(None);
     }
+    let released = place.released_files(job.data_dir().unwrap_or(Path::new("")))?;
     Ok(Some(
-        declared_stage(&job, plan, CommandCode::read(plan).into(), |_, _| {
+        declared_stage(&job, plan, CommandCode::read(plan).into(), released, |_, _| {
             Err("a dry run runs no task".into())
         })
         .preview()
@@ -380,9 +550,9 @@ async fn until_signal() {
 /// Runs a process that the launcher has started, and returns its exit status.
 pub fn run_on_host(plan: Arc<CommandPlan>, console: &Console) -> Result<u8, String> {
     let work = async move {
-        let process = MapProcess::start(&plan, Settings::default(), vec![], console).await?;
+        let process = MapProcess::start(&plan, Settings::default(), DataPlace::Host, vec![], console).await?;
         let file = RecordFile::create(process.data_dir()).map_err(|e| unwritable(&e))?;
-        process.run(OutcomeSink::Launcher(file)).await
+        process.run(OutcomeSink::Launcher(file, &OutputServer::bind(process.data_dir()))).await
     };
     runtime()?.block_on(async {
         let status = work.await.map_or_else(|error| error.report(console), |()| 0);

@@ -105,11 +105,16 @@ pub fn job_on_hosts(
     let mut jobs = with_same_command(plan, &launch.parent_dir());
     jobs.retain(|(job, _)| launch.name_on_hosts(job).is_some());
     if let Some((job, _)) = jobs.iter().find(|(_, record)| record.digest == plan.digest) {
-        return launch.name_on_hosts(job).map(|name| HostJob { is_edited: name != own_name, name });
+        return launch.name_on_hosts(job).map(|name| HostJob {
+            is_edited: name != own_name,
+            name,
+            access: job.host_access(),
+        });
     }
     // Another command follows such a job.
     jobs.retain(|(job, _)| job.state() != LocalState::Running);
-    launch.name_on_hosts(&closest(plan, jobs, resumes)?).map(|name| HostJob { name, is_edited: true })
+    let job = closest(plan, jobs, resumes)?;
+    launch.name_on_hosts(&job).map(|name| HostJob { name, is_edited: true, access: job.host_access() })
 }
 
 /// Returns `None` if `parent` holds no job with this command, or holds the job that this launch continues.

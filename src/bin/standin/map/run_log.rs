@@ -1,10 +1,8 @@
 //! The log of a run, which outlasts its job: a table of the attempts, their standard error, and what failed ones have
 //! written. docs/reference/map.md describes the files.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -85,7 +83,7 @@ impl RunLog {
     /// Writes the standard output and the files of a failed attempt.
     pub fn add_output(&self, index: u32, attempt: &AttemptRecord, output: &CommandOutput) -> io::Result<()> {
         let dir = self.dir.join("failed").join(format!("{index}-{}", attempt.started_ms));
-        let files = output.files.iter().map(|file| (Path::new(OsStr::from_bytes(&file.path)), &file.content));
+        let files = output.files.iter().map(|file| (file.name(), &file.content));
         let files = files
             .filter(|(name, _)| is_relative_name(name))
             .map(|(name, it)| (dir.join("out").join(name), it));

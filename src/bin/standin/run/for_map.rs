@@ -12,6 +12,7 @@ use super::console::Console;
 use super::files::{FileArguments, relative_path};
 use super::on_hosts::HostArguments;
 use super::program::{self, DeathWatch, ProgramVariable};
+use super::route::HostAccess;
 use super::{RunArguments, job_name, kept};
 use crate::jobs::directory::JobDirectory;
 use crate::map::delivery::Delivery;
@@ -43,7 +44,9 @@ pub struct LaunchArguments {
     /// Set an environment variable for the tasks; NAME alone forwards its value, for secrets. Can be repeated
     #[arg(long, value_name = "NAME[=VALUE]", value_parser = program::variable)]
     env: Vec<ProgramVariable>,
-    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts
+    /// Directory for the job's files. By default ~/.local/state/standin, or ~/.standin on hosts.
+    ///
+    /// It also holds the output until that is delivered. Adding this option moves a kept job, with its results.
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Fail unless there is an earlier run to continue.
@@ -83,6 +86,8 @@ pub struct HostJob {
     pub name: String,
     /// Whether the job has had another list of inputs.
     pub is_edited: bool,
+    /// Where an earlier run has put the job. It moves if the command has another `--dir`.
+    pub access: Option<HostAccess>,
 }
 
 /// A job whose program is this executable, and whose results come back as records.
@@ -103,6 +108,10 @@ pub struct MapLaunch {
 impl LaunchArguments {
     pub fn has_hosts(&self) -> bool {
         self.hosts.is_some()
+    }
+
+    pub fn has_dir(&self) -> bool {
+        self.dir.is_some()
     }
 
     pub fn stops(&self) -> bool {
@@ -168,6 +177,8 @@ impl LaunchArguments {
         let Self {
             hosts, mut env, dir, resume, discard, stop, port, token_file, ssh_config, ssh_option, ..
         } = self;
+        // A command that omits `--dir` must not fill the home directories again.
+        map.job.access.take_if(|_| dir.is_none() || discard);
         if map.job.is_edited {
             env.push(program::variable(&format!("{}=true", program::IGNORE_VARIABLE))?);
         }

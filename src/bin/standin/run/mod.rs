@@ -60,7 +60,7 @@ pub use next_command::{quoted, quoted_line};
 pub use program::{HOST_VARIABLE, SUPERVISED_VARIABLE, find_program, hash_of};
 pub use progress::progress_of;
 pub use route::{ClusterRoute, HostAccess};
-pub use scratch::{ScratchDir, move_into_place, remove_tree};
+pub use scratch::{ScratchDir, move_into_place, remove_tree, sync_file_system};
 
 use files::FileArguments;
 use next_command::NextCommand;

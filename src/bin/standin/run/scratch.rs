@@ -48,11 +48,24 @@ pub fn move_into_place(source: &Path, target: &Path) -> io::Result<()> {
     }
     let copy = tempfile::NamedTempFile::with_prefix_in(SCRATCH_PREFIX, parent)?;
     fs::copy(source, &copy)?;
+    drop(source.metadata()?.modified().and_then(|time| copy.as_file().set_modified(time)));
     copy.as_file().sync_all()?;
     copy.persist(target)?;
     // Some file systems cannot sync a directory.
     drop(File::open(parent).and_then(|parent| parent.sync_all()));
     fs::remove_file(source)
+}
+
+/// One call is much faster than one for each of many small files.
+#[cfg(target_os = "linux")]
+pub fn sync_file_system(dir: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(dir)?)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn sync_file_system(dir: &Path) -> io::Result<()> {
+    rustix::fs::sync();
+    File::open(dir)?.sync_all()
 }
 
 /// Removes a directory as far as possible. Some programs create read-only directories.

@@ -1,4 +1,4 @@
-//! Reads the results of `standin map` from the hosts. Every host has all of them, so any one suffices.
+//! Reads the results of `standin map` from the hosts. Every host can provide all of them, so any one suffices.
 
 use std::path::Path;
 use std::time::Duration;
@@ -39,7 +39,13 @@ impl HostLauncher {
         follows: bool,
     ) -> Result<Option<SshSession>, SshError> {
         let run = self.followed.run.to_string();
-        let call = HostScript::of(["send_records", &run].into_iter().chain(follows.then_some("--follow")));
+        let mut words = vec!["send_records".to_owned(), run];
+        words.extend(follows.then(|| "--follow".into()));
+        // An earlier release lacks this option, but also has no stored output.
+        if let Some((index, offset)) = delivery.awaited() {
+            words.extend(["--partial".into(), index.to_string(), offset.to_string()]);
+        }
+        let call = HostScript::of(words);
         let mut session = self.fleet.ssh.open(&self.fleet.hosts[slot], &self.followed.id, call).await?;
         session.send(&delivery.received().0[..]).await?;
         session.close_input();
@@ -58,15 +64,25 @@ impl HostLauncher {
             {
                 let mut heard = Instant::now();
                 while let Ok(Some(record)) = next_record(&mut session).await {
-                    if let ResultRecord::Output(index, output) = record {
-                        if let Err(why) = delivery.deliver(index, &output).await {
-                            return why;
+                    let delivered = match record {
+                        ResultRecord::Output(index, output) => delivery.deliver(index, output).await,
+                        ResultRecord::Piece { index, offset, bytes }
+                            if delivery.awaited() == Some((index, offset)) =>
+                        {
+                            delivery.add_piece(&bytes).await
                         }
-                        (heard, idle_timeout) = (Instant::now(), IDLE_TIMEOUTS.0);
-                    } else if heard.elapsed() >= idle_timeout {
-                        idle_timeout = (idle_timeout * 2).min(IDLE_TIMEOUTS.1);
-                        break;
+                        // The next connection tells its host what has arrived.
+                        ResultRecord::Piece { .. } | ResultRecord::End => break,
+                        _ if heard.elapsed() >= idle_timeout => {
+                            idle_timeout = (idle_timeout * 2).min(IDLE_TIMEOUTS.1);
+                            break;
+                        }
+                        _ => continue,
+                    };
+                    if let Err(why) = delivered {
+                        return why;
                     }
+                    (heard, idle_timeout) = (Instant::now(), IDLE_TIMEOUTS.0);
                 }
             }
             sleep(SWITCH_DELAY).await;
@@ -100,7 +116,9 @@ impl HostLauncher {
             }
         }
         if has_finished && !delivery.is_complete() {
-            return Err("no reachable host has delivered all results".into());
+            let why = "no reachable host has delivered all results. Large output needs the job's processes, so run \
+                       its `standin map` command with --resume";
+            return Err(why.into());
         }
         failures.into_iter().for_each(|index| delivery.note_failure(index));
         delivery.finish().await?;
@@ -122,7 +140,7 @@ impl HostLauncher {
         };
         loop {
             match next_record(&mut session).await {
-                Ok(Some(ResultRecord::Output(index, output))) => delivery.deliver(index, &output).await?,
+                Ok(Some(ResultRecord::Output(index, output))) => delivery.deliver(index, output).await?,
                 Ok(Some(ResultRecord::Failure(index))) => failures.push(index),
                 Ok(Some(ResultRecord::Log(index, text))) => {
                     let heading = format!("[on {}]\n", self.fleet.hosts[slot].label());
@@ -134,7 +152,7 @@ impl HostLauncher {
                     );
                 }
                 Ok(Some(ResultRecord::Attempt(index, output))) => delivery.note_attempt(index, &output),
-                Ok(Some(ResultRecord::Heartbeat)) => {}
+                Ok(Some(ResultRecord::Heartbeat | ResultRecord::Piece { .. } | ResultRecord::End)) => {}
                 Ok(None) => return Ok(session.finish().await.map(drop)),
                 Err(error) => return Ok(Err(error)),
             }

@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
+use std::os::unix::ffi::OsStrExt;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::future::join_all;
 use standin::identity::Token;
 use tokio::time::sleep;
 
@@ -22,6 +24,7 @@ use crate::run::plan::{
 };
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::ProgramNumbers;
+use crate::run::route::HostAccess;
 use crate::run::ssh::{HostScript, SshError};
 use crate::run::supervisor::{JobSupervisor, RunEnd};
 use crate::run::survey::{awaits_other_contacts, check_addresses, hosts_of_job};
@@ -121,6 +124,18 @@ impl Fleet {
         Ok(())
     }
 
+    /// Moves a job into the directory of this command. A host that missed that would seem to have lost its disk.
+    async fn move_from(&self, earlier: &HostAccess) -> Result<(), String> {
+        if earlier.ssh.base == self.ssh.settings.base {
+            return Ok(());
+        }
+        let script = HostScript::of([b"move_from", earlier.ssh.base.as_bytes()]);
+        let moves = (0..self.hosts.len()).map(|slot| self.perform(slot, &earlier.id, script.clone(), None));
+        let why = "nothing was started, because these hosts have not moved the job to the new --dir; correct that, and \
+                   run this command again";
+        self.expect_all(why, join_all(moves).await.iter().enumerate())
+    }
+
     pub async fn run(
         self,
         mut program: JobProgram,
@@ -128,6 +143,9 @@ impl Fleet {
         map: Option<&mut MapLaunch>,
     ) -> Result<RunEnd, String> {
         let unchanged = |why: String| format!("nothing was started: {why}");
+        if let Some(earlier) = map.as_ref().and_then(|map| map.job.access.as_ref()) {
+            self.move_from(earlier).await?;
+        }
         let mut surveys = self.survey().await;
         if order.discards {
             self.discard_for(&program, &mut surveys).await?;

@@ -236,6 +236,41 @@ set_aside() {
     reply "${aside##*/}"
 }
 
+# move_from BASE: takes the job from another base directory. The copy gets its name only when it is complete.
+move_from() {
+    case $1 in
+    /*) old=$1/${dir##*/} ;;
+    *) old=$PWD/$1/${dir##*/} ;;
+    esac
+    [ ! -e "$dir/job" ] || return 0
+    destination=$dir dir=$old
+    is_ours || return 0
+    exec 8>>"$old/control"
+    flock 8 || fail "cannot lock $old/control"
+    is_ours || return 0
+    ! is_running || fail "the job is running in $old; run its previous command with --stop"
+    require_unused_data
+    remove_boot_entry
+    dir=$destination
+    create_dir .
+    reply notice "moving the job from $old to $dir"
+    # A setup may have mounted something in a set. Without sets, the host need not have GNU coreutils.
+    local_only=
+    [ ! -d "$old/work/$id/current" ] || local_only=--one-file-system
+    rm -rf "$dir.new" || exit 1
+    # A setup may have written absolute paths, so it runs again, as after a reboot.
+    {
+        cp -a ${local_only:+"$local_only"} "$old" "$dir.new" && rm -f "$dir.new"/work/*/set-*/booted &&
+            { sync -f "$dir.new" 2>/dev/null || sync; }
+    } &
+    await $! || { rm -rf "$dir.new"; exit 1; }
+    # An earlier job with this name may have left files there.
+    { rmdir "$dir" 2>/dev/null || mv "$dir" "$dir.$$"; } && mv "$dir.new" "$dir" || exit 1
+    sync -f "$dir" 2>/dev/null || sync
+    rm -f "$old/job"
+    rm -rf ${local_only:+"$local_only"} "$old" 2>/dev/null || :
+}
+
 # discard [MARK]: removes the job, except for its logs, its status and its record. Without a mark, the job may continue
 # on other hosts.
 discard() {
