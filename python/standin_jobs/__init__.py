@@ -10,21 +10,28 @@ Every machine runs the same script. Its tasks run wherever a core is free, and e
 """
 
 from ._errors import Cancelled, JobError, Permanent, TaskFailed
-from ._job import Job, Results, StageOptions, start
-from ._task import report_progress, restore, save
+from ._handles import Stored
+from ._job import Job, Results, start
+from ._options import StageOptions
+from ._scopes import Break
+from ._task import fetch, report_progress, restore, save, store
 from ._version import __version__
 
 __all__ = [
+    "Break",
     "Cancelled",
     "Job",
     "JobError",
     "Permanent",
     "Results",
     "StageOptions",
+    "Stored",
     "TaskFailed",
     "__version__",
+    "fetch",
     "report_progress",
     "restore",
     "save",
     "start",
+    "store",
 ]

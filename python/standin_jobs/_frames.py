@@ -22,6 +22,9 @@ PERMANENT = b"X"
 SHORTAGE = b"M"
 RETIRING = b"Y"
 CANCELLED = b"C"
+STORE = b"W"
+FETCH = b"G"
+STEP = b"L"
 
 
 class Frame(NamedTuple):

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import inspect
-import math
 import os
 import pickle
 import sys
@@ -11,16 +10,19 @@ import types
 import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 
 from . import _failures, _frames, _logging, _process, _values
 from ._bindings import WithoutInput, bindings_check
 from ._computation import Computation
 from ._definitions import is_importable, namesakes
 from ._errors import JobError, TaskFailed
+from ._handles import Stored, handles_in, locations, pickled_handles, to_fetch
 from ._keys import KeyMaker, lambda_outline
 from ._modules import LocalModules
+from ._options import StageOptions, check_function, checked_count, stage_call, variable_names
 from ._peer import ResponseStream
+from ._scopes import Break, OpenSteps, Step, write_value
 from ._session import Session
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
@@ -38,88 +40,11 @@ _ONCE_NOTE = "a value from `once` stays as it was"
 LocalModules()
 
 
-class StageOptions(TypedDict, total=False):
-    """The keyword arguments of `Job.map`, `Job.results` and `Job.once`."""
-
-    #: The name of the stage. By default, that of the function.
-    name: str | None
-    #: The number of tasks that run at a time on this machine. By default, one per core, or as many as its GPUs allow.
-    concurrency: int | None
-    #: The number of errors or timeouts without new progress after which a task has failed. By default 3.
-    attempts: int | None
-    #: The seconds that each attempt may take. By default, there is no limit.
-    timeout: float | None
-    #: The seconds that a task has to reach its next `save` when it should stop.
-    grace_period: float | None
-    #: The number of GPUs that each task needs.
-    gpus: int | None
-    #: The number of cores that each task needs, and of the threads that NumPy and OpenMP use in it.
-    cores: int | None
-    #: The memory that each task needs: in bytes, or as in "4G".
-    memory: int | str | None
-    #: Called with `initargs` in each worker, before its first task.
-    initializer: Callable[..., object] | None
-    initargs: Iterable[object]
-    #: Returns what identifies an input, between processes and between runs. By default, the input.
-    key: Callable[[Any], object] | None
-    #: The names of the function's variables that affect no result, such as a time or a host name.
-    ignore: Collection[str]
-    #: Only for `start`: whether a lambda or `partial` must bind the same simple values in every run. By default true.
-    check_bindings: bool
-
-
-def _count(name: str, value: int | None, lowest: int, highest: int) -> int | None:
-    if value is None:
-        return None
-    if isinstance(value, bool) or not hasattr(value, "__index__") or not lowest <= value <= highest:
-        raise ValueError(f"{name} must be an integer from {lowest} to {highest}, not {value!r}")
-    return int(value)
-
-
-def _milliseconds(name: str, seconds: float | None) -> int | None:
-    if seconds is None:
-        return None
-    if not hasattr(seconds, "__float__") or not 0 < seconds <= 1e9:
-        raise ValueError(f"{name} must be a number of seconds above 0, or None, not {seconds!r}")
-    return math.ceil(seconds * 1000)
-
-
 def _name_of(function: object) -> str:
     while isinstance(function, functools.partial):
         function = function.func
     name: str = getattr(function, "__name__", type(function).__name__)
     return name.encode(errors="replace")[:MAX_NAME_BYTES].decode(errors="ignore")
-
-
-def _names(ignore: Collection[str]) -> list[str]:
-    names = [ignore] if isinstance(ignore, str) else list(ignore)
-    if not all(isinstance(name, str) for name in names):
-        raise TypeError('`ignore` takes the names of variables, as in ignore=["STARTED"]')
-    return names
-
-
-def _check_function(function: object) -> None:
-    if not callable(function):
-        raise TypeError(f"the first argument must be a function, not {type(function).__name__}")
-    if inspect.iscoroutinefunction(function):
-        raise TypeError("a task cannot be an `async def`; pass a function that calls it with `asyncio.run`")
-
-
-def _stage_call(function: object, options: StageOptions, retry_failed: int) -> dict[str, object]:
-    if unknown := options.keys() - StageOptions.__annotations__.keys():
-        raise TypeError(f"unknown option {min(unknown)!r}; the options are {', '.join(StageOptions.__annotations__)}")
-    _check_function(function)
-    return {
-        "name": options.get("name") or _name_of(function),
-        "concurrency": _count("concurrency", options.get("concurrency"), 0, 65535),
-        "attempts": _count("attempts", options.get("attempts"), 1, 1_000_000),
-        "timeout_ms": _milliseconds("timeout", options.get("timeout")),
-        "grace_ms": _milliseconds("grace_period", options.get("grace_period")),
-        "gpus": _count("gpus", options.get("gpus"), 0, 65535) or 0,
-        "cores": _count("cores", options.get("cores"), 1, 65535) or 0,
-        "memory": None if (memory := options.get("memory")) is None else str(memory),
-        "retry_failed": _count("retry_failed", retry_failed, 0, 1000) or 0,
-    }
 
 
 def _setup(initializer: Callable[..., object] | None, initargs: Iterable[object]) -> "functools.partial[object] | None":
@@ -165,6 +90,21 @@ def _decode(what: str, data: bytes, definitions: _values.Definitions) -> Any:
             f"{what} cannot be read: {type(error).__name__}: {error}. Install the same packages on all machines; "
             "if its type has changed, call `job.revise` before the stage"
         ) from error
+
+
+class _ScopeKeyMaker(KeyMaker):
+    """The function of a scope runs in the script, so it can refer to the job."""
+
+    def _describe(self, value: Any) -> str:
+        return "the job" if isinstance(value, Job) else super()._describe(value)
+
+
+def _add_code(computation: Computation, writer: StageWriter, modules: LocalModules, is_positional: bool) -> None:
+    """Adds the definitions and the modules that the writer has found."""
+    computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
+    reached = modules.reached(writer.used_modules | computation.modules)
+    computation.add_modules(reached, writer.used_names)
+    computation.add_module_variables(reached, are_parameters=not is_positional)
 
 
 class Results(Generic[R]):
@@ -243,13 +183,14 @@ class Job:
     ) -> None:
         self._setup = _setup(initializer, initargs)
         self._is_writer: bool | None = None
-        self._ignored = _names(ignore)
+        self._ignored = variable_names(ignore)
         LocalModules()
         self._session = _session or Session(is_positional=False, is_verbose=verbose)
         self._variables = dict(os.environ)
         self._classes: dict[str, type] = {}
         self._is_in_block = False
         self._stage_setups: Counter[str] = Counter()
+        self._steps = OpenSteps()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
@@ -307,7 +248,8 @@ class Job:
     def _start_stage(
         self, function: Callable[[T], R], inputs: Iterable[T], options: StageOptions, retry_failed: int = 0
     ) -> Results[R]:
-        call, session = _stage_call(function, options, retry_failed), self._session
+        call, session = stage_call(function, options, retry_failed), self._session
+        call["name"] = options.get("name") or _name_of(function)
         name = str(call["name"])
         setup = _setup(options.get("initializer"), options.get("initargs", ())) or self._setup
         peer, items, modules = session.peer(name), list(inputs), LocalModules()
@@ -326,19 +268,20 @@ class Job:
                 warnings.warn(text, RuntimeWarning, stacklevel=3)
             maker = KeyMaker(namesakes(writer.used_classes.values()))
             call["keys"] = _keys(items, options.get("key"), maker)
-            computation = Computation(maker, [*self._ignored, *_names(options.get("ignore", ()))])
+            call["handles"] = writer.handles
+            computation = Computation(maker, [*self._ignored, *variable_names(options.get("ignore", ()))])
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
             computation.add_setup(setup)
             call["setup"] = _setup_key(setup, maker)
             if setup and call["setup"] == _FOR_STAGE:
                 self._note_setup_for_stage(setup)
-            computation.add_definitions(writer.used_functions.values(), writer.used_classes.values())
-            reached = modules.reached(writer.used_modules | computation.modules)
-            computation.add_modules(reached, writer.used_names)
-            computation.add_module_variables(reached, are_parameters=not session.is_positional)
+            _add_code(computation, writer, modules, session.is_positional)
             call["computation"] = self._describe(computation, function, len(items))
             writer.finish(self._environment(modules, computation, name))
-            responses = peer.request({"stage": call}, file)
+            responses = self._steps.request(peer, {"stage": call}, file)
+        if self._steps.is_in_scope:
+            # Only the scope must be complete, because this process may skip its stages.
+            return Results(responses, items, definitions, lambda: None)
         session.note_start(name, responses)
         return Results(responses, items, definitions, lambda: session.note_success(name))
 
@@ -367,6 +310,9 @@ class Job:
         - `timeout`: seconds for each attempt; by default no limit.
         - `grace_period`: seconds in which a task that should stop can reach a `save`, before it is killed with its
           subprocesses; by default 1, and more in a shutdown.
+        - `save_interval`: the least seconds between two replications of a task's progress, which a lost machine can
+          cost. By default, it grows with the size of the progress, up to five minutes. A task that is told to stop
+          always saves its latest progress.
         - `concurrency`: tasks at a time on this machine; by default one per core, or as many as the GPUs allow.
         - `cores`, `memory`, `gpus`: what each task reserves, as in `memory="8G"`. It finds its GPUs in
           `CUDA_VISIBLE_DEVICES`.
@@ -385,7 +331,7 @@ class Job:
 
     def once(self, function: Callable[[], R], **options: "Unpack[StageOptions]") -> R:
         """Calls `function` on one machine, and returns its result in every process. Use it for a seed or a listing."""
-        _check_function(function)
+        check_function(function)
         is_named = bool(options.get("name"))
         options["name"] = options.get("name") or _name_of(function)
         options.setdefault("concurrency", 1)
@@ -395,13 +341,119 @@ class Job:
         options.setdefault("key", lambda _: None if is_named else lambda_outline(function))
         return self.map(WithoutInput(function), [None], **options)[0]
 
+    @overload
+    def fetch(self, handles: Stored[T], /) -> T: ...
+    @overload
+    def fetch(self, handles: Iterable[Stored[T]], /) -> list[T]: ...
+    def fetch(self, handles: object, /) -> object:
+        """Returns the value of a handle from `store`, or the values of a list of handles. Call it before `finish`."""
+        wanted = to_fetch(handles)
+        frames = self._call({"fetch": locations(wanted).decode()})[::-1]
+        try:
+            values = [_values.load_stored(handle, frames.pop().body) for handle in wanted]
+        except Exception as error:
+            raise JobError(f"a stored value cannot be read: {type(error).__name__}: {error}") from error
+        return values[0] if isinstance(handles, Stored) else values
+
+    def release(self, handles: object, /) -> None:
+        """Deletes the values of all handles in a list or in any other value, but not of the handles in those values.
+
+        Call it outside of scopes and loops, after the stages that read the values. A task that reads one later fails,
+        also if an edit has repeated it; then redo the stage that has stored the value. It refuses a value that the
+        script has fetched outside of a scope, because a replacement would fetch it again.
+        """
+        self._call({"release": locations(handles_in(handles)).decode()})
+
+    def scope(
+        self, function: Callable[..., R], /, *arguments: object, name: str | None = None, ignore: Collection[str] = ()
+    ) -> R:
+        """Calls `function(*arguments)` in the script, and then deletes the data of the stages that it has started.
+
+        Only those stored values remain whose handles are in its result, or in a value that remains. All processes get
+        the first result that any of them returns, which must be picklable. After an exception, nothing is deleted.
+
+        A replacement skips a finished scope, and a slow process stops in the middle of it, so do not rely on the
+        function's side effects. Until it returns, only its thread can use the job.
+
+        A scope is reused or computed again as a whole. It belongs to its `name`, its arguments, and every value that
+        the function reaches, except for the variables in `ignore`. A changed file only causes a warning.
+        """
+        check_function(function)
+        bound = functools.partial(function, *arguments)
+        result: R = self._run_scope(bound, name, ignore, lambda _: lambda _round, _state: Break(bound()), ())
+        return result
+
+    def iterate(
+        self,
+        step: Callable[[int, T], T | Break[R]],
+        initial: T,
+        *,
+        name: str | None = None,
+        ignore: Collection[str] = (),
+    ) -> R:
+        """Calls `step(round, state)` for the rounds from 0 on. It returns the next state, or `Break(result)`.
+
+        Each round is like a `scope` whose result is the state, and its data is deleted after the following round. A
+        replacement joins at the current round. All processes must pass the same `initial`.
+        """
+        check_function(step)
+
+        def make_step(definitions: _values.Definitions) -> Step:
+            return lambda number, state: step(number, _decode("the state of the loop", state, definitions))
+
+        result: R = self._run_scope(step, name, ignore, make_step, (initial,))
+        return result
+
+    def _run_scope(
+        self,
+        function: Callable[..., object],
+        given_name: str | None,
+        ignore: Collection[str],
+        make_step: Callable[[_values.Definitions], Step],
+        state: tuple[object, ...],
+    ) -> Any:
+        """`state` has the first state of a loop, and is empty for a scope."""
+        name, session, is_outermost = given_name or _name_of(function), self._session, not self._steps.is_in_scope
+        peer = session.peer(name)
+        with open(os.devnull, "wb") as nowhere:
+            writer = StageWriter(nowhere)
+            definitions = writer.find_definitions((function, state, self._setup))
+        maker = _ScopeKeyMaker(namesakes(writer.used_classes.values()))
+        computation = Computation(maker, [*self._ignored, *variable_names(ignore)])
+        computation.add_stage_function(function, has_name=bool(given_name))
+        computation.add_setup(self._setup)
+        for initial in state:
+            computation.add_parameter("initial", initial)
+        _add_code(computation, writer, LocalModules(), session.is_positional)
+        # The tasks report the files that they use.
+        computation.files.clear()
+        call: dict[str, object] = {"name": name, "computation": self._describe(computation, function, inputs=0)}
+        if session.is_positional:
+            call["bindings"] = bindings_check(name, functools.partial(function, *state))
+        with self._steps.claim():
+            with anonymous_file() as file:
+                call["initial"] = write_value(file, state[0], definitions) if state else None
+                responses = self._steps.request(peer, {"scope": call}, file)
+            if is_outermost:
+                session.note_start(name, responses)
+            with contextlib.closing(responses):
+                data = self._steps.serve(peer, responses, make_step(definitions), definitions)
+        if is_outermost:
+            session.note_success(name)
+        return _decode(f"the result of {name}", data, definitions)
+
     def revise(self, revision: int) -> None:
         """Makes all later stages start from scratch. Keep the call, and raise its number after each further change."""
-        self._call({"revise": _count("revision", revision, 0, 2**64 - 1)})
+        self._call({"revise": checked_count("revision", revision, 0, 2**64 - 1)})
 
     def finish(self, result: R) -> R:
-        """Ends the job, and returns its result: that of the first process to call this. It may have almost 16 MiB."""
-        classes = self._classes | _values.classes_in(result)
+        """Ends the job, and returns its result: that of the first process to call this. It may have up to 2 GiB."""
+        if self._steps.is_in_scope:
+            raise JobError("a job cannot finish within a scope or loop; return the result, and finish afterwards")
+        with pickled_handles() as handles:
+            classes = self._classes | _values.classes_in(result)
+        if handles and handles_in(result):
+            raise TypeError("the job's result cannot contain a handle, whose value ends with the job; use `job.fetch`")
         peer = self._session.peer()
         (answer,) = self._call("finish", _values.dumps(result, classes))
         first: R = _decode("the job's result", answer.body, classes)
@@ -427,13 +479,16 @@ class Job:
 
     def fail(self, reason: str) -> NoReturn:
         """Fails the job on every machine, and raises `JobError`. Starting the job again retries it."""
-        self._call({"fail": str(reason).encode(errors="backslashreplace").decode()})
+        call = {"fail": str(reason).encode(errors="backslashreplace").decode()}
+        # It belongs to no step, so any thread can call it, and the end of a scope does not cancel it.
+        with anonymous_file() as file, contextlib.closing(self._session.peer().request(call, file)) as responses:
+            list(responses)
         raise JobError(f"the job failed: {reason}")
 
     def _call(self, call: object, data: bytes = b"") -> list[_frames.Frame]:
         with anonymous_file() as file:
             _frames.write(file, _frames.RESULT, data)
-            with contextlib.closing(self._session.peer().request(call, file)) as responses:
+            with contextlib.closing(self._steps.request(self._session.peer(), call, file)) as responses:
                 return list(responses)
 
     def __enter__(self) -> "Job":

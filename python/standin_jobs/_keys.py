@@ -15,6 +15,7 @@ import cloudpickle
 
 from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable
 from ._fingerprints import sha256
+from ._handles import Stored
 
 MAX_KEY_LENGTH = 120
 #: The walk through a graph of sets can take exponential time.
@@ -146,6 +147,8 @@ class KeyMaker:
         if kind is dict:
             # A task can see the order.
             return "{" + ", ".join(f"{self.key(k)}: {self.key(v)}" for k, v in value.items()) + "}"
+        if kind is Stored:
+            return f"Stored({value._token.hex()})"
         if isinstance(value, (set, frozenset)):
             return self._describe_set(value)
         if isinstance(value, type):

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO
 
 from . import _frames, _process
@@ -158,18 +158,23 @@ class Peer:
             return self._exit_error()
         return JobError("the job's standin process has dropped a request; it may have too many open files")
 
-    def request(self, call: object, file: BinaryIO) -> "ResponseStream":
-        """Appends the call to the file, which has its data, and passes both to the peer."""
+    def request(
+        self, call: object, file: BinaryIO, step: int = 0, explain_end: Callable[[], BaseException] | None = None
+    ) -> "ResponseStream":
+        """Appends the call to the file, which has its data, and passes both to the peer.
+
+        `step` is the number of the step that makes the call. `explain_end` says why the peer has dropped it.
+        """
         self.check()
         self._drop_lingering()
         position = file.tell()
-        _frames.write(file, b"Q", json.dumps(call).encode())
+        _frames.write(file, b"Q", json.dumps(call).encode(), step)
         os.lseek(file.fileno(), position, os.SEEK_SET)
         ours, theirs = _socket_pair()
         # If the peer is gone, reading the answer reports that.
         with theirs, contextlib.suppress(ConnectionError):
             socket.send_fds(self._control, [_REQUEST], [theirs.fileno(), file.fileno()])
-        return ResponseStream(self, ours)
+        return ResponseStream(self, ours, explain_end or self.lost)
 
     def _drop_lingering(self) -> None:
         while self.lingering:
@@ -211,8 +216,9 @@ class Peer:
 class ResponseStream(Iterator[_frames.Frame]):
     """The results and failures of one request. Closing it cancels the request."""
 
-    def __init__(self, peer: Peer, link: socket.socket) -> None:
+    def __init__(self, peer: Peer, link: socket.socket, explain_end: Callable[[], BaseException]) -> None:
         self._peer = peer
+        self._explain_end = explain_end
         self._link = link
         self._source = link.makefile("rb")
         self._is_closed = False
@@ -229,7 +235,7 @@ class ResponseStream(Iterator[_frames.Frame]):
             frame = _frames.read(self._source)
         except (EOFError, ConnectionError, ValueError):
             # Another thread may have closed it.
-            raise (StopIteration if self._is_closed else self._peer.lost()) from None
+            raise (StopIteration if self._is_closed else self._explain_end()) from None
         if frame.kind == _frames.ERROR:
             raise JobError(frame.body.decode().replace(_frames.LINE_SEPARATOR, "\n"), frame.number)
         if frame.kind == _frames.DONE:

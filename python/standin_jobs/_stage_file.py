@@ -29,6 +29,7 @@ from . import _caches
 from ._arrays import PackedArray, is_numpy, is_plain_array, separated_views
 from ._code import CodePickler, compares_identity, untracked_classes, uses_name, writes_to_file
 from ._definitions import CACHED_FUNCTION, DEFINITION_TYPES, global_generator_name, is_importable, look_up
+from ._handles import locations, pickled_handles
 from ._logging import LoggerSetup
 from ._module_values import VariablePath
 from ._modules import ModuleSource
@@ -42,6 +43,8 @@ _MIN_REPEATED_BYTES = 4 << 10
 _MAX_LINKED_MEMBERS = 16
 #: Further inputs are not searched for objects that the function can reach too.
 _MAX_NOTED_OBJECTS = 10_000
+#: A task with more handles reads from all machines, wherever it runs.
+_MAX_PLACING_HANDLES = 64
 _ALIGNMENT = 64
 _NUMBER = struct.Struct("<Q")
 #: The number of buffers, and the length of the pickle.
@@ -184,6 +187,20 @@ class _LinkingPickler(_RecordPickler):
         return None
 
 
+class _TolerantPickler(_RecordPickler):
+    """Skips what cannot be pickled, such as the job. It only finds definitions, and nothing reads its output."""
+
+    def reducer_override(self, value: Any) -> Any:
+        try:
+            reduced = super().reducer_override(value)
+            if reduced is not NotImplemented or isinstance(value, DEFINITION_TYPES):
+                return reduced
+            reducer = self.dispatch_table.get(type(value))
+            return reducer(value) if reducer else value.__reduce_ex__(5)
+        except Exception:
+            return object, ()
+
+
 class _LinkingUnpickler(pickle.Unpickler):
     def __init__(self, reader: "StageReader", position: int) -> None:
         data, buffers = reader.record(position)
@@ -222,6 +239,8 @@ class StageWriter:
         #: The modules and the names of the others.
         self.used_modules: set[str] = set()
         self.used_names: set[str] = set()
+        #: The locations of the handles in the inputs, by their indexes, so that tasks can run near their values.
+        self.handles: dict[int, str] = {}
         self._named: Definitions = {}
         #: The positions of the code and of the list of the inputs.
         self._positions = 0, 0
@@ -344,7 +363,14 @@ class StageWriter:
     def write(self, function: object, inputs: Sequence[object], setup: object = None) -> Definitions:
         """Returns the definitions that results can refer to by name."""
         self._write_common_members(inputs)
-        positions = array.array("Q", map(self._write_input, inputs))
+        positions = array.array("Q")
+        with pickled_handles() as handles:
+            for value in inputs:
+                positions.append(self._write_input(value))
+                if handles:
+                    if len(handles) <= _MAX_PLACING_HANDLES:
+                        self.handles[len(positions) - 1] = locations(handles).decode()
+                    handles.clear()
         definitions = [definition for definition, _ in self._definitions.values()]
         # The last item is pickled as the classes and functions that the others have used.
         pickler = _RecordPickler(self, is_input=False)
@@ -354,6 +380,11 @@ class StageWriter:
         self._find_lost_links(pickler)
         self._positions = code, self._append(positions.tobytes())
         return self._named
+
+    def find_definitions(self, value: object) -> Definitions:
+        """Takes the place of `write` for a function that runs in the script."""
+        _TolerantPickler(self, is_input=False).dump(value)
+        return self.name_definitions()
 
     def finish(self, environment: TaskEnvironment) -> None:
         """Follows `write`. The file is then positioned at its end."""

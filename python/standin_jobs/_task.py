@@ -1,19 +1,24 @@
-"""What a task can call: `save`, `restore` and `report_progress`."""
+"""What a task can call: `save`, `restore`, `report_progress`, `store` and `fetch`."""
 
 import contextlib
 import gc
 import os
 import resource
 import select
+import socket
 import struct
 import subprocess
 import sys
 import threading
 import time
-from typing import BinaryIO, TypeVar
+import traceback
+from collections.abc import Iterable
+from typing import Any, BinaryIO, TypeVar, overload
 
 from . import _frames, _process, _values
-from ._errors import Cancelled, Permanent
+from ._errors import Cancelled, JobError, Permanent
+from ._files import file_names
+from ._handles import Stored, locations, pickled_handles, to_fetch
 
 T = TypeVar("T")
 
@@ -23,6 +28,7 @@ MIN_INTERVAL = 0.1
 PAUSE_FACTOR = 50
 #: The longest pause, in seconds, unless the previous save was slow too. One slow save may only have stalled.
 MAX_PAUSE_AFTER_STALL = 60.0
+_TOKEN_BYTES = 16
 
 
 def _has_open_subprocess(kind: type = subprocess.Popen) -> bool:
@@ -45,7 +51,18 @@ def _has_ended_pipe() -> bool:
 class Attempt:
     """One run of a task in a worker."""
 
-    def __init__(self, output: BinaryIO, definitions: _values.Definitions, progress: bytes) -> None:
+    def __init__(
+        self,
+        link: socket.socket,
+        output: BinaryIO,
+        definitions: _values.Definitions,
+        progress: bytes,
+        watches_files: bool,
+    ) -> None:
+        self._link = link
+        self._watches_files = watches_files
+        #: The handles whose values exist only once this attempt has succeeded.
+        self.stored: set[Stored[Any]] = set()
         self.output = output
         self.definitions = definitions
         self.progress = progress
@@ -56,6 +73,22 @@ class Attempt:
         self.next_report = 0.0
         #: The resource usage of the subprocesses that had ended at the last save.
         self.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
+
+    def report_files(self, value: object) -> None:
+        """Makes the result depend on the files that an input names."""
+        if self._watches_files and (names := file_names(value)):
+            _frames.write(self.output, _frames.FILES, b"".join(name + b"\0" for name in names))
+
+    def ask(self, request: _frames.Frame, answers: int) -> list[_frames.Frame]:
+        try:
+            _frames.write(self.output, request.kind, request.body, request.number)
+            with self._link.makefile("rb") as source:
+                return [_frames.read(source) for _ in range(answers)]
+        except BaseException as error:
+            # The rest of this exchange would be taken for a part of the next one.
+            if not isinstance(error, (EOFError, ConnectionError)):
+                traceback.print_exc()
+            os._exit(1)
 
     def schedule_next_save(self, started: float) -> None:
         now = time.monotonic()
@@ -80,19 +113,17 @@ is_worker = False
 def _own_attempt() -> Attempt | None:
     # Another thread could outlive its task, and would then replace the progress of the next one.
     if is_worker and threading.current_thread() is not threading.main_thread():
-        raise Permanent("call `save`, `restore` and `report_progress` from the task's own thread")
+        raise Permanent("call `save`, `restore`, `report_progress`, `store` and `fetch` from the task's own thread")
     return current
 
 
-def encode(value: object, definitions: _values.Definitions, is_progress: bool) -> bytes:
+def encode(value: object, definitions: _values.Definitions, what: str, named: dict[str, object] | None = None) -> bytes:
     try:
-        return _values.dumps(value, definitions, is_progress)
+        return _values.dumps(value, definitions, what == "progress", named)
     except MemoryError:
         raise
     except Exception as error:
-        raise Permanent(
-            f"the {'progress' if is_progress else 'result'} cannot be pickled and read again: {error}"
-        ) from error
+        raise Permanent(f"the {what} cannot be pickled and read again: {error}") from error
 
 
 def save(progress: object, *, force: bool = False) -> None:
@@ -124,7 +155,14 @@ def save(progress: object, *, force: bool = False) -> None:
         raise Cancelled
     if force or must_stop or started >= attempt.next_save:
         attempt.ended_children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        attempt.progress = encode(progress, attempt.definitions, is_progress=True)
+        with pickled_handles() as handles:
+            data = encode(progress, attempt.definitions, "progress")
+        if not attempt.stored.isdisjoint(handles):
+            raise Permanent(
+                "the progress cannot contain a handle from this task's `store`, whose value exists only after the task "
+                "has succeeded; save the value itself"
+            )
+        attempt.progress = data
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.schedule_next_save(started)
     if must_stop:
@@ -164,3 +202,46 @@ def report_progress(fraction: float) -> None:
         (bits,) = struct.unpack("<Q", struct.pack("<d", fraction))
         _frames.write(attempt.output, _frames.FRACTION, number=bits)
         attempt.next_report = time.monotonic() + MIN_INTERVAL
+
+
+def store(value: T) -> Stored[T]:
+    """Stores a value in the cluster, and returns a small handle for the task's result. No script receives the value.
+
+    The values of a task are kept only if it succeeds, and are in memory until then. Together they can have 2 GiB. They
+    follow the rules of `save` for pickles, and can contain other handles. They stay on disk until the job ends, unless
+    `Job.scope`, `Job.iterate` or `Job.release` deletes them.
+    """
+    attempt = _own_attempt()
+    if attempt is None:
+        raise JobError("only a task can store a value; in the script, use `job.once(lambda: standin.store(load()))`")
+    token = os.urandom(_TOKEN_BYTES)
+    named: dict[str, object] = {}
+    with pickled_handles() as inner:
+        data = encode(value, attempt.definitions, "value", named)
+    length, data = len(data) + len(token), b"".join([data, token, locations(dict.fromkeys(inner))])
+    (answer,) = attempt.ask(_frames.Frame(_frames.STORE, length, data), answers=1)
+    handle: Stored[T] = Stored(answer.body, token, answer.number, named)
+    attempt.stored.add(handle)
+    return handle
+
+
+@overload
+def fetch(handles: Stored[T], /) -> T: ...
+@overload
+def fetch(handles: Iterable[Stored[T]], /) -> list[T]: ...
+def fetch(handles: object, /) -> object:
+    """Returns the value of a handle in a task, or the values of a list of handles, which it transfers concurrently.
+
+    Each call returns new copies. The wait does not count towards the task's timeout. If a value no longer exists, the
+    task fails. A task preferably runs on a machine that has the values of the handles in its input.
+    """
+    attempt, wanted = _own_attempt(), to_fetch(handles)
+    if attempt is None:
+        raise JobError("only a task can call `standin.fetch`; in the script, call `job.fetch`")
+    if not attempt.stored.isdisjoint(wanted):
+        raise Permanent("a task cannot fetch what it has stored, which exists only after the task has succeeded")
+    frames = attempt.ask(_frames.Frame(_frames.FETCH, 0, locations(wanted)), answers=len(wanted))[::-1]
+    # Each pickle is freed as soon as it has been read.
+    values = [_values.load_stored(handle, frames.pop().body) for handle in wanted]
+    attempt.report_files(values)
+    return values[0] if isinstance(handles, Stored) else values

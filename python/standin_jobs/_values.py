@@ -38,6 +38,7 @@ from ._definitions import (
     scope_of,
 )
 from ._frames import MAX_BODY_BYTES
+from ._handles import Stored
 from ._keys import KeyMaker
 
 #: The classes and functions that a stage's function and inputs use, and that cannot be imported.
@@ -285,11 +286,19 @@ class _ValueUnpickler(pickle.Unpickler):
     def __init__(self, data: bytes, definitions: Definitions) -> None:
         super().__init__(io.BytesIO(data))
         self._definitions = definitions
+        #: The definitions that the pickle has referred to by their names.
+        self.named: dict[str, object] = {}
 
     def find_class(self, module: str, name: str) -> Any:
-        found, known = super().find_class(module, name), self._definitions
+        # A reference to `self` in the memo would keep the value alive until the next garbage collection.
+        found, known, named = super().find_class(module, name), self._definitions, self.named
+
+        def look_up_definition(name: str, copy: bytes = b"") -> object:
+            named[name] = known[name] if name in known else script_definition(name, copy)
+            return named[name]
+
         if found is script_definition:
-            return lambda name, *copy: known[name] if name in known else script_definition(name, *copy)
+            return look_up_definition
         if module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum"):
             return functools.partial(_load_class, found)
         return found
@@ -297,6 +306,12 @@ class _ValueUnpickler(pickle.Unpickler):
 
 def loads(data: bytes, definitions: Definitions) -> Any:
     return _ValueUnpickler(data, definitions).load()
+
+
+def load_stored(handle: Stored[Any], data: bytes) -> Any:
+    if not data.endswith(handle._token):
+        raise pickle.UnpicklingError("its handle belongs to another job")
+    return loads(data, handle._definitions)
 
 
 def _warn_of_local_definitions(copied: list[Any]) -> None:
@@ -349,13 +364,23 @@ def _pickle_result(value: object, definitions: Definitions) -> bytes:
     return file.getvalue()
 
 
-def dumps(value: object, definitions: Definitions, is_progress: bool = False) -> bytes:
-    """Also checks that the value can be read again, because it may be the only copy of hours of work."""
+def dumps(
+    value: object, definitions: Definitions, is_progress: bool = False, named: dict[str, object] | None = None
+) -> bytes:
+    """Also checks that the value can be read again, because it may be the only copy of hours of work.
+
+    It adds the definitions that the pickle refers to by their names to `named`.
+    """
     if type(value) in PLAIN_TYPES:
         data = pickle.dumps(value, protocol=5)
     else:
         data = (_pickle_progress if is_progress else _pickle_result)(value, definitions)
-        loads(data, definitions)
+        unpickler = _ValueUnpickler(data, definitions)
+        unpickler.load()
+        if named is not None:
+            named.update(unpickler.named)
     if len(data) > MAX_BODY_BYTES:
-        raise pickle.PicklingError(f"its {len(data):,} bytes exceed 2 GiB; write large data to shared storage")
+        raise pickle.PicklingError(
+            f"its {len(data):,} bytes exceed 2 GiB; split it into values that several tasks `store`"
+        )
     return data

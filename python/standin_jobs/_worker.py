@@ -17,7 +17,6 @@ from typing import Any, BinaryIO
 
 from . import _caches, _failures, _frames, _logging, _process, _task
 from ._errors import Permanent
-from ._files import file_names
 from ._forks import STOP_SIGNALS, on_fork
 from ._leaks import LeakWatch, has_left_work, is_ordinary
 from ._module_values import VariableChecker, describe_differences
@@ -110,10 +109,9 @@ class _Stage:
             warnings.warn(describe_differences(different), RuntimeWarning, stacklevel=1)
         return function
 
-    def _load_input(self, index: int, output: BinaryIO) -> object:
+    def _load_input(self, index: int, attempt: _task.Attempt) -> object:
         value = self.reader.load_input(index)
-        if self.reader.environment.is_declared and (names := file_names(value)):
-            _frames.write(output, _frames.FILES, b"".join(name + b"\0" for name in names))
+        attempt.report_files(value)
         return value
 
     def _describe_failure(self, error: BaseException) -> tuple[bytes, bytes]:
@@ -124,16 +122,18 @@ class _Stage:
         message = _frames.LINE_SEPARATOR.join(lines).encode(errors="backslashreplace")
         return kind, message + b"\0" + _failures.encode(error, text, self._definitions)
 
-    def run(self, index: int, progress: bytes, output: BinaryIO) -> tuple[bytes, bytes]:
+    def run(self, index: int, progress: bytes, link: socket.socket, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
-        _task.current = attempt = _task.Attempt(output, self._definitions, progress)
+        _task.current = attempt = _task.Attempt(
+            link, output, self._definitions, progress, watches_files=self.reader.environment.is_declared
+        )
         try:
             os.chdir(self.reader.environment.directory)
             if self._function is None:
                 self._function = self._load()
-            result = self._function(self._load_input(index, output))
+            result = self._function(self._load_input(index, attempt))
             _files.flush()
-            answer = _frames.RESULT, _task.encode(result, self._definitions, is_progress=False)
+            answer = _frames.RESULT, _task.encode(result, self._definitions, "result")
         except BaseException as error:
             answer = self._describe_failure(error)
             self.is_spent = self._function is None or not is_ordinary(error) or has_left_work()
@@ -183,7 +183,7 @@ class _Worker:
         # The previous task may have installed handlers of its own. `signal.signal` takes longer than a tiny task.
         for number in STOP_SIGNALS:
             _signal.signal(number, _on_signal)
-        kind, body = stage.run(task.number, task.body, self._output)
+        kind, body = stage.run(task.number, task.body, self._link, self._output)
         _process.flush()
         if os.getpid() != self._process:
             os._exit(0)

@@ -22,8 +22,9 @@ from joblib.parallel import ParallelBackendBase, SequentialBackend
 from ._definitions import global_generator_name, is_top_level
 from ._errors import TaskFailed
 from ._failures import with_type_of
-from ._job import Job, Results, StageOptions
+from ._job import Job, Results
 from ._keys import cell_contents, public_name
+from ._options import StageOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

@@ -47,8 +47,8 @@ def test_training_that_is_killed_ends_with_the_weights_of_an_undisturbed_run(sit
     assert site.python(str(PYTHON / "examples/train.py"), "1000").exits(0).count("accuracy 0.9") == 3
 
 
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", range(5))
 def test_a_program_of_the_manual_runs(site: Site, number: int) -> None:
-    assert len(PROGRAMS) == 4
+    assert len(PROGRAMS) == 5
     (site.root / "job.py").write_text(PROGRAMS[number])
     assert site.python().exits(0)

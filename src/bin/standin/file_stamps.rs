@@ -46,7 +46,7 @@ impl FileStamp {
         (self.role >= FileRole::Shared).then(|| self.path())
     }
 
-    fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.name))
     }
 }

@@ -11,7 +11,8 @@ pub const HEADER_BYTES: usize = 17;
 /// The library's limit for a result or for progress.
 const MAX_BODY_BYTES: u64 = 2 << 30;
 
-/// To the script: the index and the pickle of a result. From a worker: the pickle.
+/// To the script: the index and the pickle of a result. From a worker: the pickle. To a worker: the
+/// pickle of a stored value.
 pub const RESULT: u8 = b'R';
 /// To the script: the index and the description of a failed task. From a worker: the error of an attempt. A null byte
 /// and the encoded exception may follow either.
@@ -40,6 +41,13 @@ pub const SHORTAGE: u8 = b'M';
 pub const RETIRING: u8 = b'Y';
 /// From a worker: a signal has stopped the task.
 pub const CANCELLED: u8 = b'C';
+/// From a worker: the length of a pickle, that pickle and the locations of its handles. To a worker: the size and the
+/// location of the value that was stored.
+pub const STORE: u8 = b'W';
+/// From a worker: the locations of the values that it needs.
+pub const FETCH: u8 = b'G';
+/// To the script: the number of a step that it should run, the round as eight bytes, and the pickle of the state.
+pub const STEP: u8 = b'L';
 
 pub struct PythonFrame {
     pub kind: u8,

@@ -2,6 +2,7 @@
 //! looks inside a pickle. docs/internals/python.md describes the protocol.
 //!
 //! - `script` is the connection to the Python program, which sends each of its `requests` on a socket of its own.
+//! - `scopes` runs the script's scopes and loops, and `handles` shows the library which stored values a pickle needs.
 //! - `workers` runs the tasks on a `pool` of interpreters. `stamped` adds the versions of their files to their results.
 //! - `directory` keeps the job of a script that has no settings.
 //! - `frames` is the format of all messages, and `advice` puts errors in the terms of Python.
@@ -9,15 +10,17 @@
 mod advice;
 mod directory;
 mod frames;
+mod handles;
 mod pool;
 mod requests;
+mod scopes;
 mod script;
 mod stamped;
 mod workers;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, fs, io};
 
@@ -37,6 +40,8 @@ use crate::reporter::{Reporter, RunSummary};
 use crate::run::SUPERVISED_VARIABLE;
 use directory::ScriptDirectory;
 use pool::WorkerPool;
+use requests::CallContext;
+use scopes::OpenSteps;
 use script::{ScriptCommand, ScriptLink};
 
 /// Tells the script that the cluster is being restored from a savepoint, so it must start again.
@@ -106,7 +111,8 @@ impl PythonArguments {
         script.report_start(Ok(own.as_ref()))?;
         let pool = WorkerPool::new(self.worker);
         let max_memory = if own.is_some() { job.task_memory() } else { u64::MAX };
-        answer(&job, &pool, max_memory, commands, &mut relay).await;
+        let context = CallContext { job: &job, pool: &pool, max_memory, steps: OpenSteps::default() };
+        answer(&context, commands, &mut relay).await;
         let peer = job.peer().clone();
         // This fails the job if the script has ended because of a failed task.
         drop(job);
@@ -158,9 +164,7 @@ fn record_owner(owner: &str) {
 /// Starts the requests in the order in which the script has made them, and answers them concurrently. Returns when the
 /// script has no further use for the job.
 async fn answer(
-    job: &Job,
-    pool: &Arc<WorkerPool>,
-    max_memory: u64,
+    context: &CallContext<'_>,
     mut commands: mpsc::Receiver<ScriptCommand>,
     relay: &mut SignalRelay,
 ) {
@@ -168,7 +172,8 @@ async fn answer(
     loop {
         tokio::select! {
             command = commands.recv() => match command {
-                Some(ScriptCommand::Request(request)) => answers.push(request.start(job, pool, max_memory)),
+                Some(ScriptCommand::Request(request)) if request.step > 0 => context.steps.deliver(request),
+                Some(ScriptCommand::Request(request)) => answers.push(request.start(context, None)),
                 Some(ScriptCommand::Stop(signal)) => break relay.pass_on(signal).await,
                 None => return,
             },
@@ -179,7 +184,7 @@ async fn answer(
     // The stages stay open while the peer leaves, so that their tasks can save their progress.
     let departure = async {
         while let Err(WaitError::Deadline(_)) =
-            job.peer().wait_until(|_| false, Duration::from_hours(1)).await
+            context.job.peer().wait_until(|_| false, Duration::from_hours(1)).await
         {}
     };
     let answering = async {

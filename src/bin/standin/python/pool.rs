@@ -17,6 +17,7 @@ use standin::job::{ChildGroup, Task, TaskError};
 use tokio::time::Instant;
 
 use super::frames;
+use super::handles::InputKey;
 use crate::machine::GPU;
 
 pub const POLL: Duration = Duration::from_millis(50);
@@ -115,7 +116,7 @@ impl WorkerPool {
         lock(&self.endings).drain(..).for_each(|ending| drop(ending.join()));
     }
 
-    fn spawn(&self, task: &Task<String>, setup: WorkerSetup) -> Result<PythonWorker, TaskError> {
+    fn spawn(&self, task: &Task<InputKey>, setup: WorkerSetup) -> Result<PythonWorker, TaskError> {
         let (program, arguments) = self.command.split_first().ok_or("there is no command for workers")?;
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_read_timeout(Some(POLL))?;
@@ -150,7 +151,7 @@ impl PoolLease {
     }
 
     /// Prefers a worker that has loaded this stage's `file`. Ends the idle ones that are in the way on the task's GPUs.
-    pub fn take(&self, task: &Task<String>, file: BorrowedFd<'_>) -> Result<PythonWorker, TaskError> {
+    pub fn take(&self, task: &Task<InputKey>, file: BorrowedFd<'_>) -> Result<PythonWorker, TaskError> {
         let gpus = task.slots(GPU);
         let is_shared = gpus.is_empty() && self.setup != WorkerSetup::ForStage;
         let fits = |worker: &PythonWorker| {

@@ -102,6 +102,6 @@ fn read_request(files: Vec<OwnedFd>) -> Option<ScriptRequest> {
     let [answers, file] = <[OwnedFd; 2]>::try_from(files).ok()?;
     let file = std::fs::File::from(file);
     let mut source = BufReader::new(&file);
-    let call = frames::read(&mut source).map(|frame| frame.body);
-    Some(ScriptRequest { call, answers: answers.into(), file })
+    let call = frames::read(&mut source);
+    Some(ScriptRequest::new(call, answers.into(), file))
 }

@@ -1,6 +1,6 @@
 //! Runs the attempts of a stage on the workers of the `pool`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -11,14 +11,18 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 
 use serde_bytes::ByteBuf;
 use standin::job::{Task, TaskError};
+use tokio::runtime;
+use tokio::task::JoinSet;
 
+use super::frames::PythonFrame;
+use super::handles::{self, FETCHES_IN_FLIGHT, InputKey, PythonHandle, PythonValue};
 use super::pool::{POLL, PoolLease, PythonWorker, WorkerPool, WorkerSetup};
-use super::{frames, stamped};
+use super::{advice, frames, stamped};
 use crate::file_stamps::{FileRole, FileStamper, TaskFiles};
-use crate::run::{SUPERVISED_VARIABLE, quoted};
 use crate::screen::plain;
 
 /// A supervisor may signal a worker before this process. The attempt waits this many polls for that signal.
@@ -32,6 +36,7 @@ pub struct PythonStage {
     stamper: FileStamper,
     /// The files that the function's variables and its code name.
     mentioned: BTreeMap<PathBuf, FileRole>,
+    runtime: runtime::Handle,
 }
 
 /// Dropping it frees the memory and the GPUs that idle workers hold for the stage.
@@ -47,7 +52,14 @@ impl StageInUse {
         mentioned: BTreeMap<PathBuf, FileRole>,
     ) -> Self {
         let (lease, stamper) = (pool.lease(setup), FileStamper::in_directory(directory));
-        Self(Arc::new(PythonStage { lease, name, file, stamper, mentioned }))
+        Self(Arc::new(PythonStage {
+            lease,
+            name,
+            file,
+            stamper,
+            mentioned,
+            runtime: runtime::Handle::current(),
+        }))
     }
 
     pub fn runner(&self) -> Arc<PythonStage> {
@@ -67,16 +79,14 @@ impl PythonStage {
         let mut stamps = stamped::split(stored).1;
         // The user may have chosen to ignore a variable since.
         stamps.retain(|stamp| stamp.shared_name().is_none_or(|name| self.mentioned.contains_key(name)));
-        let option =
-            if std::env::var_os(SUPERVISED_VARIABLE).is_some() { "--redo " } else { "STANDIN_REDO=" };
         // A file that all tasks have casts doubt on the whole stage.
         let is_shared = stamps.iter().any(|stamp| stamp.shared_name().is_some());
         let tasks = || if is_shared { self.name.clone() } else { format!("{}={index}", self.name) };
-        self.stamper.check(&stamps, &|| format!("{option}{}", quoted(tasks().as_ref())))
+        self.stamper.check(&stamps, &|| advice::redo_option(&tasks()))
     }
 
     /// Runs one attempt, and returns the pickle of its result.
-    pub fn run(&self, task: &Task<String>) -> Result<ByteBuf, TaskError> {
+    pub fn run(&self, task: &Task<InputKey>) -> Result<ByteBuf, TaskError> {
         let mut progress = task.restore::<ByteBuf>()?.unwrap_or_default();
         if let Err(why) = self.check_files(task.index(), &progress) {
             drop(writeln!(
@@ -90,7 +100,8 @@ impl PythonStage {
         let mut files = self.stamper.for_attempt();
         self.mentioned.iter().for_each(|(name, role)| files.add(name, *role));
         let mut worker = self.lease.take(task, self.file.as_fd())?;
-        let answer = converse(SupervisedWorker { worker: &mut worker, task }, progress, files);
+        let link = SupervisedWorker { worker: &mut worker, task, runtime: &self.runtime };
+        let answer = converse(link, progress, files);
         // A worker that has been told to stop has got SIGTERM.
         task.check()?;
         let WorkerAnswer { outcome, is_retiring } = answer?;
@@ -111,8 +122,7 @@ fn converse(
     mut files: TaskFiles<'_>,
 ) -> Result<WorkerAnswer, TaskError> {
     let (task, (pickle, _)) = (link.task, stamped::split(&progress));
-    link.write_all(&frames::header(frames::TASK, task.index() as u64, pickle))?;
-    link.write_all(pickle)?;
+    link.send(frames::TASK, task.index() as u64, pickle)?;
     drop(progress);
     let (mut link, mut is_retiring) = (BufReader::new(link), false);
     let outcome = loop {
@@ -139,6 +149,9 @@ fn converse(
                     return Err(error.into());
                 }
             }
+            // An error ends the attempt, so that the task cannot ignore it and return a result that lacks data.
+            frames::STORE => link.get_mut().store(frame)?,
+            frames::FETCH => link.get_mut().fetch(handles::parse(&frame.body)?)?,
             frames::FAILURE => break error(TaskError::from),
             frames::PERMANENT => break error(TaskError::permanent),
             frames::SHORTAGE => break error(TaskError::shortage),
@@ -152,7 +165,7 @@ fn converse(
     Ok(WorkerAnswer { outcome, is_retiring })
 }
 
-fn wait_for_cancellation(task: &Task<String>) {
+fn wait_for_cancellation(task: &Task<InputKey>) {
     for _ in (0..SETTLING_POLLS).take_while(|_| task.check().is_ok()) {
         std::thread::park_timeout(POLL);
     }
@@ -161,10 +174,46 @@ fn wait_for_cancellation(task: &Task<String>) {
 /// The socket of a worker. Its operations fail once the worker has died, or the task's grace period is over.
 struct SupervisedWorker<'a> {
     worker: &'a mut PythonWorker,
-    task: &'a Task<String>,
+    task: &'a Task<InputKey>,
+    runtime: &'a runtime::Handle,
 }
 
 impl SupervisedWorker<'_> {
+    fn send(&mut self, kind: u8, number: u64, body: &[u8]) -> io::Result<()> {
+        self.write_all(&frames::header(kind, number, body))?;
+        self.write_all(body)
+    }
+
+    fn store(&mut self, PythonFrame { number, mut body, .. }: PythonFrame) -> Result<(), TaskError> {
+        let handles = handles::parse(&body.split_off(body.len().min(number as usize)))?;
+        let handle = self.task.store(&PythonValue { pickle: body.into(), handles })?;
+        Ok(self.send(frames::STORE, handle.bytes(), &handles::location_of(&handle)?)?)
+    }
+
+    /// Sends the values in order. That continues during a grace period, so that the task can reach its next save.
+    fn fetch(&mut self, handles: Vec<PythonHandle>) -> Result<(), TaskError> {
+        // Dropping the set cancels its fetches.
+        let (mut fetches, task, runtime) = (JoinSet::new(), self.task, self.runtime);
+        let mut waiting = handles.into_iter().map(|handle| {
+            let ((sender, arrival), task) = (mpsc::channel(), task.clone());
+            fetches.spawn_on(async move { drop(sender.send(task.fetch(&handle).await)) }, runtime);
+            arrival
+        });
+        let mut in_flight = VecDeque::from_iter(waiting.by_ref().take(FETCHES_IN_FLIGHT));
+        while let Some(arrival) = in_flight.pop_front() {
+            let value = loop {
+                match arrival.recv_timeout(POLL) {
+                    Ok(value) => break value?,
+                    Err(RecvTimeoutError::Timeout) => task.supervise(&mut self.worker.group)?,
+                    Err(RecvTimeoutError::Disconnected) => return Err("this process is stopping".into()),
+                }
+            };
+            in_flight.extend(waiting.next());
+            self.send(frames::RESULT, 0, &value.pickle)?;
+        }
+        Ok(())
+    }
+
     fn transfer(
         &mut self,
         mut operation: impl FnMut(&mut UnixStream) -> io::Result<usize>,
