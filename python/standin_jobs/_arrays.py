@@ -1,5 +1,6 @@
-"""The memory of NumPy arrays, of which a pickle keeps only the values. NumPy is optional."""
+"""The memory of NumPy and Arrow arrays, of which a pickle should keep only the values. Both libraries are optional."""
 
+import contextlib
 import gc
 import importlib
 import itertools
@@ -14,6 +15,8 @@ _MAX_PAIRS = 1000
 _MAX_WORK = 10_000
 #: Their objects keep views for their own use, and are designed to be pickled.
 _LIBRARIES = ("pandas", "scipy", "sklearn")
+#: An Arrow array is copied if its buffers are larger than its values by this factor.
+_MAX_ARROW_EXCESS = 1.1
 
 
 def is_library_type(value: object, module: str, type_name: str) -> bool:
@@ -29,6 +32,21 @@ def is_plain_array(value: Any) -> bool:
     """Whether this is an array whose bytes are all of its state."""
     numpy: Any = sys.modules.get("numpy")
     return is_numpy(value, "ndarray") and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject
+
+
+def compact_arrow_array(array: Any) -> Any:
+    """The pickle of a slice has the whole buffers of its base. Tables, batches and chunked arrays consist of arrays."""
+    arrow, copy = sys.modules["pyarrow"], array
+    # Some types and devices support none of these operations.
+    with contextlib.suppress(Exception):
+        size = array.get_total_buffer_size()
+        if unviewed := {"string_view": "large_string", "binary_view": "large_binary"}.get(str(array.type)):
+            copy = array.cast(unviewed).cast(array.type)
+        elif size > array.nbytes * _MAX_ARROW_EXCESS:
+            copy = arrow.concat_arrays([array])
+        if copy.get_total_buffer_size() < size:
+            return copy
+    return array
 
 
 def _library_attributes(pickler: pickle.Pickler) -> set[int]:

@@ -13,6 +13,7 @@ from typing import Any
 
 import cloudpickle
 
+from ._arrays import compact_arrow_array, is_library_type
 from ._definitions import CACHED_FUNCTION, global_generator_name, is_importable, loaded_classes, module_attribute
 
 _DISPATCHER_CODE = functools.singledispatch(id).__code__  # type: ignore[attr-defined]
@@ -120,6 +121,8 @@ class ClosurePickler(cloudpickle.Pickler):  # type: ignore[misc]
         return {}
 
     def reducer_override(self, value: Any) -> Any:
+        if is_library_type(value, "pyarrow", "Array"):
+            return compact_arrow_array(value).__reduce_ex__(5)
         reduced = super().reducer_override(value)
         if isinstance(value, enum.EnumMeta) and reduced is not NotImplemented:
             return _with_aliases(value, reduced)

@@ -208,6 +208,25 @@ def test_a_job_of_three_processes_finishes_with_a_large_result(site: Site) -> No
     assert output.count("] 20000000\n") == 3
 
 
+def test_a_slice_of_arrow_data_is_stored_without_the_rest(site: Site) -> None:
+    code = """
+        def slices():
+            import pyarrow as pa
+            texts = [f"{n:020}" for n in range(20_000)]
+            columns = dict(number=range(20_000), text=texts, view=pa.array(texts, pa.string_view()))
+            table = pa.table(columns | dict(nested=[[{"n": n}, None] for n in range(20_000)]))
+            return [whole.slice(501, 100) for whole in (table, table.to_batches()[0], table[1], table[0].chunk(0))]
+        def is_compact(part):
+            return part.get_total_buffer_size() < 20_000
+        with standin.Job() as job:
+            assert job.once(lambda: Exception()) and "pyarrow" not in sys.modules
+            results, stored = job.once(lambda: (slices(), standin.store(slices())), name="slices")
+            assert results == job.fetch(stored) == slices()
+            print(all(map(is_compact, results + job.fetch(stored))), all(job.map(is_compact, slices())))
+    """
+    assert site.run(code).exits(0) == "True True\n"
+
+
 def test_progress_is_replicated_at_its_interval_and_when_its_task_is_stopped(site: Site) -> None:
     site.write("""
         def count(_):
