@@ -75,7 +75,7 @@ Exit status:
 #[derive(Subcommand)]
 enum Subcommands {
     /// Run a command for each of many inputs, on this machine or on many.
-    Map(map::MapArguments),
+    Map(Box<map::MapArguments>),
     /// Run a job on this machine or over SSH, and supervise its processes.
     Run(run::RunArguments),
     /// Run a program on this machine while its processes are killed, frozen and replaced.
