@@ -87,6 +87,8 @@ pub(super) struct StagePlan {
     pub(super) memory_bytes: u64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) parameters: Option<Parameters>,
+    /// Whether this is the outcome of a round, and its loop has declared parameters.
+    pub(super) is_declared_outcome: bool,
     pub(super) watched: Option<Parameters>,
     pub(super) accepts: Option<Arc<ResultCheck>>,
     /// The stage whose failed tasks this one retries, and the number of this retry.
@@ -123,6 +125,7 @@ impl StagePlan {
             memory_bytes: 0,
             labels: BTreeMap::new(),
             parameters: job.parameters.as_deref().filter(|_| !name.0.is_outcome()).cloned(),
+            is_declared_outcome: job.parameters.is_some() && name.0.is_outcome(),
             watched: None,
             accepts: None,
             retries: None,

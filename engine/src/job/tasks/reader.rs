@@ -355,7 +355,7 @@ impl StageReader {
             resolve_conflict(&stage, &header).await?;
         }
         let has_results = !segments.is_empty() || !records.is_empty();
-        let is_positional = stage.declared.is_none();
+        let is_positional = stage.declared.is_none() && !stage.plan.is_declared_outcome;
         if self.cursor == 0 && has_results && header.opened_at < stage.worker.incarnation.0 && is_positional {
             notices::announce_reuse(&stage);
             notices::announce_other_site(&stage, &header, &programs);
