@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{ActorId, RaftId};
 use crate::protocol::constants::MAX_REPAIRS_PER_ORDER;
+use crate::protocol::values::VALUE_KIND;
 
 /// The copies of a batch count only when it ends, so it has at most this many bytes, unless it has a single copy.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -101,7 +102,12 @@ impl RepairQueue {
     pub fn push(&mut self, actor: &ActorId, mut repair: Repair) {
         self.change(actor, |queue| {
             if let Some(copies) = queue.in_flight.get(actor) {
+                let wanted = repair.targets.len();
                 repair.targets.retain(|disk| !copies.disks.contains(disk));
+                // Any disk will do for a value, and an earlier search may have chosen another one.
+                if actor.kind() == VALUE_KIND {
+                    repair.targets.truncate(wanted.saturating_sub(copies.expected));
+                }
             }
             queue.repairs.insert(actor.clone(), repair);
         });
@@ -283,6 +289,18 @@ mod tests {
         let failed = queue.take().unwrap();
         queue.finish(failed, |_| false);
         assert_eq!(queue.take().unwrap().actors, [id("sole")]);
+    }
+
+    #[test]
+    fn a_new_search_does_not_send_a_value_in_flight_to_a_further_disk() {
+        let (mut queue, value) = (RepairQueue::default(), ActorId::new(VALUE_KIND, "a").unwrap());
+        queue.push(&value, repair(2, 1, &[1]));
+        let mut first = queue.take().unwrap();
+        queue.push(&value, repair(2, 1, &[2]));
+        assert_eq!(queue.take(), None);
+        queue.note_overdue(&mut first);
+        queue.push(&value, repair(2, 1, &[2]));
+        assert_eq!(queue.take().unwrap().disk, RaftId(2));
     }
 
     #[test]

@@ -198,14 +198,14 @@ impl Checkpoints {
         applied: &Applied,
         final_disks: Option<&BTreeSet<RaftId>>,
     ) -> bool {
-        let (has_waiting, has_batches) = {
+        let (has_waiting, has_batches, is_overdue) = {
             let queue = lock(&self.repairs.queue);
-            (queue.has_waiting(), queue.has_batches())
+            (queue.has_waiting(), queue.has_batches(), queue.has_overdue_batch())
         };
         let rest =
             if has_waiting { self.store_timeout() * SEARCH_TIMEOUTS } else { self.settings.retry_pause };
         let is_old = search.ended.elapsed() >= rest.max(search.took * REPAIR_REST);
-        (has_batches && is_old && (has_waiting || applied.thinned() != search.thinned))
+        (has_batches && is_old && (has_waiting || is_overdue || applied.thinned() != search.thinned))
             || !Arc::ptr_eq(&search.urgent, &lock(&self.repairs.urgent))
             || *search.view != self.repair_view(applied, final_disks)
     }

@@ -48,7 +48,16 @@ fn next_group(orders: &mut Peekable<impl Iterator<Item = RepairOrder>>) -> Optio
 impl Checkpoints {
     /// Fetches copies onto this disk: those that are durable here now. An actor that is on its way back here comes
     /// first, and its copy when the leader asks again: both at once would take twice as long.
-    pub(crate) async fn on_repair(self: &Arc<Self>, mut orders: Vec<RepairOrder>) -> Vec<HeldCopy> {
+    pub(crate) async fn on_repair(self: &Arc<Self>, orders: Vec<RepairOrder>) -> Vec<HeldCopy> {
+        self.fetch_ordered(orders, false).await
+    }
+
+    /// Copies that a reader waits for do not yield to restores.
+    pub(super) async fn fetch_ordered(
+        self: &Arc<Self>,
+        mut orders: Vec<RepairOrder>,
+        has_reader: bool,
+    ) -> Vec<HeldCopy> {
         let Some(place) = self.cluster.admission() else { return vec![] };
         let standing = self.state(|s| s.member_of(place.incarnation).map(|(_, m)| m.standing)).flatten();
         let has_left = standing == Some(Standing::Left);
@@ -63,7 +72,7 @@ impl Checkpoints {
             self.cluster.is_restoring(&order.actor)
                 || (order.checkpoint.holders.iter().eq([STORE]) && self.cluster.is_restoring_any())
         };
-        let is_back = |order: &RepairOrder| has_left || !must_wait(order);
+        let is_back = |order: &RepairOrder| has_left || has_reader || !must_wait(order);
         orders.truncate(MAX_REPAIRS_PER_ORDER);
         orders.sort_by_key(is_large);
         // A trim that is applied here later would delete the new copy.

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -22,6 +23,7 @@ use crate::protocol::state::State;
 use crate::store::CopyKey;
 use crate::transport::FramedStream;
 use crate::util::lock::lock;
+use crate::util::transfer_time::transfer_time;
 use crate::wire::{RepairOrder, StreamHeader, ValueReply, ValueRequest, decode, encode};
 
 /// The `kind_version` of a value whose state is its bytes. In version 1, a MessagePack header precedes them.
@@ -153,7 +155,7 @@ impl Checkpoints {
         let (this, (stored, is_stored)) = (self.clone(), oneshot::channel::<()>());
         self.spawn(async move {
             let trimmed_at = order.trimmed_at;
-            let held = this.on_repair(vec![order]).await;
+            let held = this.fetch_ordered(vec![order], true).await;
             drop(stored);
             if !held.is_empty() {
                 let addition = Command::addition_of_holders(held, false, trimmed_at);
@@ -170,11 +172,17 @@ impl Checkpoints {
         range: &Range<u64>,
     ) -> Option<Pieces> {
         let (own, most) = (self.cluster.admission()?.raft_id, length_within(range, checkpoint.length));
+        let downloader = self.downloader_of(&key.actor, checkpoint);
+        let download = downloader.map_or(Duration::ZERO, |_| transfer_time(checkpoint.length));
         let mut may_redirect = most >= MIN_SPREAD_BYTES;
         let ask = |disk, reader| {
-            self.ask_for_range(disk, ValueRequest { key: key.clone(), range: range.clone(), reader }, most)
+            self.ask_for_range(
+                disk,
+                ValueRequest { key: key.clone(), range: range.clone(), reader },
+                most,
+                download,
+            )
         };
-        let downloader = self.downloader_of(&key.actor, checkpoint);
         for holder in downloader.into_iter().chain(self.in_turn(checkpoint, Some(own))) {
             if holder == own {
                 match self.read_own_range(key, range).await {
@@ -200,14 +208,21 @@ impl Checkpoints {
         None
     }
 
-    /// Accepts at most `most` bytes.
-    async fn ask_for_range(&self, disk: RaftId, request: ValueRequest, most: u64) -> io::Result<RemoteRange> {
+    /// Accepts at most `most` bytes. The reply may take longer by the time of a `download`.
+    async fn ask_for_range(
+        &self,
+        disk: RaftId,
+        request: ValueRequest,
+        most: u64,
+        download: Duration,
+    ) -> io::Result<RemoteRange> {
         if self.state(|s| is_away(s, disk)) != Some(false) {
             return Ok(RemoteRange::Missing);
         }
         let exchange = async {
             let open = self.cluster.open_stream(disk, StreamHeader::GetValue(request), self.store_timeout());
-            let mut stream = open.await.map_err(other)?;
+            let (_send, mut stream) = open.await.map_err(other)?.split();
+            stream.set_idle_deadline(STREAM_IDLE_DEADLINE + download);
             let reply = stream.recv().await.map_err(other)?.ok_or_else(|| other("no answer"))?;
             match decode(&reply).map_err(other)? {
                 ValueReply::Found => {}

@@ -195,13 +195,17 @@ impl Archive {
         records: &GenerationRecords,
         lost: &[[u8; 32]],
     ) -> io::Result<SavepointHead> {
-        let mut skipped_before = 0;
+        let (mut skipped_before, mut is_first) = (0, true);
         loop {
-            let (head, skipped) = Catalog::read(self).await?.best(records).await?;
-            if skipped.len() <= skipped_before {
+            let catalog = Catalog::read(self).await?;
+            let (head, skipped) = catalog.best(records).await?;
+            // A savepoint from during a download shares parts that only its origin was blamed for.
+            let is_suspect = is_first && catalog.has_withdrawn_part(&head).await.unwrap_or(false);
+            if skipped.len() <= skipped_before && !is_suspect {
                 return Ok(head);
             }
             skipped_before = skipped.len();
+            is_first = false;
             match self.verify_any(&head, lost).await {
                 Err(e) if is_damage(&e) => self.set_damage(head.name(), Some(e.to_string())).await?,
                 Err(e) => return Err(with_suffix(&e, format!("; {IF_UNREADABLE}"))),

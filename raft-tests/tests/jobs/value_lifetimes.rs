@@ -92,7 +92,10 @@ fn a_writer_stores_a_value_in_parts_and_a_failed_attempt_leaves_none() {
                 assert!(task.save(&file).is_err(), "the value ends with a failed attempt");
                 if task.attempt() == 1 { Err("once".into()) } else { Ok(file) }
             });
-            let ends = job.run_async("read", files.await?, |file, task| async move {
+            let files = files.await?;
+            job.read_range(&files[0], 0..1).await?;
+            assert!(job.release(&files).await.is_err(), "a replay reads it again");
+            let ends = job.run_async("read", files, |file, task| async move {
                 let across_parts = task.read_range(&file, (4 << 20) - 1..(4 << 20) + 1).await?;
                 Ok((file.bytes(), across_parts, task.read_range(&file, file.bytes() - 1..u64::MAX).await?))
             });
@@ -116,6 +119,33 @@ fn an_async_task_can_fetch_only_the_values_that_it_needs() {
             job.run_async("read", [handles], |all, task| async move { Ok(task.fetch(&all[7]).await?.len()) });
         assert_eq!(read.fetch_on_demand().await.unwrap(), [100_000]);
         assert!(world.network().traffic().bytes - before < 200_000);
+    });
+}
+
+#[test]
+fn an_async_task_cannot_ignore_a_missing_value_and_an_unpolled_fetch_does_not_suspend_its_timeout() {
+    on_simulated_ground(async {
+        let mut crew = Crew::start(1, |job, _| async move {
+            let handles = store(&job, 2, 20_000).await?;
+            job.release(&handles[0]).await?;
+            let stage = job.run_async("read", handles, |handle, task| async move {
+                let mut fetch = std::pin::pin!(task.fetch(&handle));
+                if task.index() == 0 {
+                    return Ok(fetch.await.is_ok());
+                }
+                assert!(futures_util::poll!(&mut fetch).is_pending());
+                std::future::pending().await
+            });
+            let (mut results, mut errors) =
+                (stage.fetch_on_demand().attempts(1).timeout(Duration::from_secs(5)).results(), vec![]);
+            while let Some(result) = results.next().await {
+                errors.push(result.unwrap_err().to_string());
+            }
+            Ok(errors)
+        })
+        .await;
+        let errors = crew.result().await;
+        assert!(errors[0].contains("no longer exists") && errors[1].contains("timed out"), "{errors:?}");
     });
 }
 

@@ -424,8 +424,8 @@ impl<T> Task<T> {
     /// Each process caches 64 MiB of values, and machines that have just read a large one pass it on to others.
     ///
     /// # Errors
-    /// Fails if the handle is not part of the input, or if the task should stop. If the value no longer exists, the
-    /// task fails even if it ignores the error.
+    /// Fails if the handle is not part of the input, or if the result is no longer needed. If the value no longer
+    /// exists, the task fails even if it ignores the error.
     pub fn read<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
         codec::decode(&self.attempt.read_input(&handle.location)?).map_err(ContextError::permanent)
     }
@@ -433,14 +433,10 @@ impl<T> Task<T> {
     /// Fetches the value of any handle. The wait does not count towards the task's timeout.
     ///
     /// # Errors
-    /// Fails if the value no longer exists, or if this process has left the job.
+    /// Fails if the value no longer exists, or if this process has left the job. The task then fails even if it ignores
+    /// the error.
     pub async fn fetch<V: DeserializeOwned>(&self, handle: &Stored<V>) -> Result<V, ContextError> {
-        codec::decode(&self.fetch_bytes(&handle.location).await?).map_err(ContextError::permanent)
-    }
-
-    pub(super) async fn fetch_bytes(&self, value: &ValueRef) -> Result<Vec<u8>, ContextError> {
-        let _waiting = self.attempt.pause_timeout();
-        values::get(&self.attempt.peer, value).await.map_err(ContextError::of_value)
+        codec::decode(&self.attempt.fetch(&handle.location).await?).map_err(ContextError::permanent)
     }
 }
 

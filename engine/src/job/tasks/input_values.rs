@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::error::{CallError, Reason};
 use crate::job::scheduler::messages::ValueRef;
-use crate::job::tasks::attempt::TaskAttempt;
+use crate::job::tasks::attempt::{Cancellation, TaskAttempt};
 use crate::job::tasks::context::ContextError;
 use crate::job::values;
 use crate::peer::Peer;
@@ -52,10 +52,12 @@ enum ValueSource {
     Cluster(Arrival),
 }
 
-fn start_fetch(peer: &Peer, value: &ValueRef) -> Arrival {
+/// The timeout of a `waiting` attempt pauses until the value has arrived, even if the task stops polling for it.
+fn start_fetch(peer: &Peer, value: &ValueRef, waiting: Option<Arc<TaskAttempt>>) -> Arrival {
     let ((mut sender, arrival), own, value) = (oneshot::channel(), peer.clone(), value.clone());
     // The task may be blocking a thread of the program's runtime.
     peer.job_host().spawn_control(async move {
+        let _pause = waiting.as_deref().map(TaskAttempt::pause_timeout);
         let outcome = tokio::select! {
             biased;
             () = sender.closed() => return,
@@ -89,7 +91,7 @@ impl HandleOrder {
         if let Some(bytes) = started.is_none().then(|| values::get_cached(peer, value)).flatten() {
             return Some(ValueSource::Memory(bytes));
         }
-        let arrival = started.unwrap_or_else(|| start_fetch(peer, value));
+        let arrival = started.unwrap_or_else(|| start_fetch(peer, value, None));
         // Several threads of a task read almost in order.
         self.ahead.retain(|other, _| other.abs_diff(at) <= READ_AHEAD_VALUES);
         let mut bytes: u64 = self.ahead.keys().map(|other| self.handles[*other].len).sum();
@@ -99,7 +101,7 @@ impl HandleOrder {
                 if bytes > READ_AHEAD_BYTES {
                     break;
                 }
-                slot.insert(start_fetch(peer, handle));
+                slot.insert(start_fetch(peer, handle, None));
             }
         }
         Some(ValueSource::Cluster(arrival))
@@ -145,12 +147,27 @@ impl TaskAttempt {
         let _waiting = self.pause_timeout();
         loop {
             if let Poll::Ready(outcome) = arrival.as_mut().poll(&mut Context::from_waker(&waker)) {
-                let outcome = outcome.unwrap_or_else(|_| Err(CallError::not_executed(Reason::Shutdown)));
-                let note = |error: &ContextError| lock(&self.data).inputs.failure = Some(error.clone());
-                return outcome.map_err(ContextError::of_value).inspect_err(note);
+                return self.receive(outcome.ok());
             }
             thread::park_timeout(CANCELLATION_CHECK);
-            ContextError::unless_cancelled(self)?;
+            // In a shutdown, the task must get to its next save.
+            if matches!(self.cancellation(), Some(Cancellation::Revoked | Cancellation::CallsLost)) {
+                ContextError::unless_cancelled(self)?;
+            }
         }
+    }
+
+    pub(super) async fn fetch(self: &Arc<Self>, value: &ValueRef) -> Result<Vec<u8>, ContextError> {
+        match values::get_cached(&self.peer, value) {
+            Some(bytes) => Ok(bytes),
+            None => self.receive(start_fetch(&self.peer, value, Some(self.clone())).await.ok()),
+        }
+    }
+
+    /// There is no outcome if the peer has stopped.
+    fn receive(&self, outcome: Option<Result<Vec<u8>, CallError>>) -> Result<Vec<u8>, ContextError> {
+        let outcome = outcome.unwrap_or_else(|| Err(CallError::not_executed(Reason::Shutdown)));
+        let note = |error: &ContextError| lock(&self.data).inputs.failure = Some(error.clone());
+        outcome.map_err(ContextError::of_value).inspect_err(note)
     }
 }

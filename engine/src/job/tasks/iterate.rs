@@ -414,6 +414,11 @@ impl Job {
                     let turn = self.inner.stages.turns.enter_first();
                     turn.awaiting(self.has_outcome(name, current)).await?
                 };
+                if current == FINAL_ROUND && !is_complete {
+                    // A failure of the scheduler has undone that round, and no other one precedes it directly.
+                    sleep(self.host().timing().heartbeat).await;
+                    continue;
+                }
                 let round = if is_complete { current } else { current.saturating_sub(1) };
                 let proposal = (round == 0).then(|| initial.clone());
                 let open = OpenRound(name.0.round(round)?);

@@ -41,8 +41,8 @@ impl Job {
     ///
     /// # Errors
     /// Returns [`JobError::Stage`] in a task, loop or scope, and if the program has read one of the values with
-    /// [`Job::fetch`] outside of those, because a replacement would repeat that call. Returns another error if this
-    /// process has left the job.
+    /// [`Job::fetch`] or [`Job::read_range`] outside of those, because a replacement would repeat that call. Returns
+    /// another error if this process has left the job.
     pub async fn release<V: Serialize + ?Sized>(&self, value: &V) -> Result<(), JobError> {
         if !self.is_in_main_flow() {
             return Err(JobError::Stage(
@@ -56,7 +56,7 @@ impl Job {
         if handles.iter().any(|handle| lock(&self.inner.stages.fetched_keys).contains(&handle.key)) {
             return Err(JobError::Stage(
                 "nothing was released, because the program has fetched one of these values, and a replacement would \
-                 fetch it again; call `Job::fetch` within `Job::scope`"
+                 fetch it again; read it within `Job::scope`, or with `Job::read_range_if_kept`"
                     .into(),
             ));
         }

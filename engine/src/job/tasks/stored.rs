@@ -118,25 +118,31 @@ impl Job {
     /// as it does in [`Job::finish`]. If all copies of the value are lost, a program that then ends without a result
     /// fails the job, as after a task's failure.
     pub async fn fetch<T: DeserializeOwned>(&self, handle: &Stored<T>) -> Result<T, JobError> {
-        if self.is_in_main_flow() {
-            lock(&self.inner.stages.fetched_keys).insert(handle.location.key.clone());
-        }
+        self.note_fetch(&handle.location);
         codec::decode(&self.fetch_bytes(&handle.location).await?)
     }
 
-    pub(in crate::job) async fn fetch_bytes(&self, value: &ValueRef) -> Result<Vec<u8>, JobError> {
-        match values::get(self.peer(), value).await {
-            Ok(bytes) => Ok(bytes),
-            Err(error) if values::is_gone(&error) => {
-                let failure = JobError::Stage(why_gone(&error).into());
-                // A restart cannot bring it back. A value that was only deleted may be of a round that is over.
-                if error.reason == Reason::Lost {
-                    self.note_failure(&failure);
-                }
-                Err(failure)
-            }
-            Err(error) => Err(self.explain(error.into())),
+    /// A replay of the main flow reads this value again, so it must not be released.
+    pub(super) fn note_fetch(&self, value: &ValueRef) {
+        if self.is_in_main_flow() {
+            lock(&self.inner.stages.fetched_keys).insert(value.key.clone());
         }
+    }
+
+    pub(in crate::job) async fn fetch_bytes(&self, value: &ValueRef) -> Result<Vec<u8>, JobError> {
+        values::get(self.peer(), value).await.map_err(|error| self.explain_read(error))
+    }
+
+    pub(super) fn explain_read(&self, error: CallError) -> JobError {
+        if !values::is_gone(&error) {
+            return self.explain(error.into());
+        }
+        let failure = JobError::Stage(why_gone(&error).into());
+        // A restart cannot bring it back. A value that was only deleted may be of a round that is over.
+        if error.reason == Reason::Lost {
+            self.note_failure(&failure);
+        }
+        failure
     }
 }
 

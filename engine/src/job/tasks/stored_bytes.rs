@@ -140,8 +140,12 @@ impl BytesWriter {
         if let Some(written) = lock(&self.attempt.data).written.get_mut(self.number) {
             written.len = self.value.len;
         }
-        let (peer, key, copies) = (self.attempt.peer.clone(), self.value.key.clone(), self.copies);
-        let write = async move { values::put_part(&peer, &key, number, bytes, copies).await };
+        let (key, copies) = (self.value.key.clone(), self.copies);
+        let attempt = self.attempt.clone();
+        let write = async move {
+            let _waiting = attempt.pause_timeout();
+            values::put_part(&attempt.peer, &key, number, bytes, copies).await
+        };
         self.writes.push_back(self.attempt.peer.job_host().spawn(write));
         Ok(())
     }
@@ -150,7 +154,6 @@ impl BytesWriter {
         while self.writes.len() > most
             && let Some(oldest) = self.writes.front_mut()
         {
-            let _waiting = self.attempt.pause_timeout();
             let outcome = oldest.await.unwrap_or_else(|_| Err(CallError::unknown(Reason::Shutdown)));
             self.writes.pop_front();
             outcome.map_err(ContextError::of_value)?;
@@ -204,9 +207,9 @@ impl<T> Task<T> {
     /// Reads those bytes of a value that lie in a range of up to 2 GiB. Only these are transferred.
     ///
     /// # Errors
-    /// Fails if the value no longer exists, or if this process has left the job.
+    /// Fails for the same reasons as [`Task::fetch`].
     pub async fn read_range(&self, handle: &StoredBytes, range: Range<u64>) -> Result<Vec<u8>, ContextError> {
-        self.fetch_bytes(&handle.range(range)).await
+        self.execution().fetch(&handle.range(range)).await
     }
 }
 
@@ -216,6 +219,23 @@ impl Job {
     /// # Errors
     /// Fails for the same reasons as [`Job::fetch`].
     pub async fn read_range(&self, handle: &StoredBytes, range: Range<u64>) -> Result<Vec<u8>, JobError> {
+        self.note_fetch(&handle.0.location);
         self.fetch_bytes(&handle.range(range)).await
+    }
+
+    /// Like [`Job::read_range`], for a value that the program [releases](Job::release) after reading it. Returns `None`
+    /// if another process or an earlier run has done that.
+    ///
+    /// # Errors
+    /// Fails if all copies of the value are lost, or if this process has left the job.
+    pub async fn read_range_if_kept(
+        &self,
+        handle: &StoredBytes,
+        range: Range<u64>,
+    ) -> Result<Option<Vec<u8>>, JobError> {
+        match values::get(self.peer(), &handle.range(range)).await {
+            Err(error) if values::is_gone(&error) && error.reason != Reason::Lost => Ok(None),
+            outcome => outcome.map(Some).map_err(|error| self.explain_read(error)),
+        }
     }
 }

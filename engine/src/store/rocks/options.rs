@@ -87,6 +87,10 @@ pub(super) fn database() -> Options {
 pub(super) fn columns(cache: &Cache) -> Vec<ColumnFamilyDescriptor> {
     let describe = |column: Column| {
         let mut options = column_options(cache, column);
+        if column == Column::Copies {
+            // A full disk has only its reserve for the compaction that follows a release of values.
+            options.set_max_compaction_bytes(4 * STORE_WRITE_BUFFER_BYTES as u64);
+        }
         if column == Column::Chunks {
             // Written once and dropped once: bytes that lie apart are not copied again when names are merged.
             options.set_enable_blob_files(true);

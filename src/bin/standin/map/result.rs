@@ -54,7 +54,8 @@ impl StoredOutput {
             Some(start) => (&self.files, start),
         };
         let Some(handle) = handle else { return Ok(vec![]) };
-        job.read_range(handle, start..start.saturating_add(PIECE_BYTES)).await
+        let piece = job.read_range_if_kept(handle, start..start.saturating_add(PIECE_BYTES)).await?;
+        piece.ok_or_else(|| JobError::Stage("a task's output no longer exists in the job".into()))
     }
 }
 
