@@ -53,12 +53,17 @@ impl Job {
         }
         let (encoded, handles) = collect_handles(|| codec::encode_unchecked(&value));
         encoded?;
-        if handles.iter().any(|handle| lock(&self.inner.stages.fetched_keys).contains(&handle.key)) {
-            return Err(JobError::Stage(
+        if let Some(fetched) =
+            handles.iter().find(|it| lock(&self.inner.stages.fetched_keys).contains(&it.key))
+        {
+            let remedy = match fetched.key.contains(values::STREAMED) {
+                true => "use `Job::read_range_if_kept`",
+                false => "call `Job::fetch` within `Job::scope`",
+            };
+            return Err(JobError::Stage(format!(
                 "nothing was released, because the program has fetched one of these values, and a replacement would \
-                 fetch it again; read it within `Job::scope`, or with `Job::read_range_if_kept`"
-                    .into(),
-            ));
+                 fetch it again; {remedy}"
+            )));
         }
         let (peer, covered) = (self.peer(), covered_parts(handles));
         let deletion = async {

@@ -105,8 +105,8 @@ pub(super) fn why_gone(error: &CallError) -> &'static str {
          `Job::revise` before the stage that has stored it, outside any loop or scope"
     } else {
         "a stored value no longer exists: it belongs to a scope or to an earlier round of a loop, and was not part of \
-         their result or state; or it was released or `drop-superseded` has deleted it, and the stage that has stored it must be redone; or the \
-         attempt that stored it did not succeed"
+         their result or state; or it was released or `drop-superseded` has deleted it, and the stage that has stored \
+         it must be redone; or the attempt that stored it did not succeed"
     }
 }
 

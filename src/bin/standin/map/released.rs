@@ -23,12 +23,12 @@ const BATCH_BYTES: u64 = 64 << 20;
 type ShortHash = [u8; 16];
 
 /// The hash of a handle, and that of the sizes and times of its delivered files. Later releases must read it.
-type Receipt = [ShortHash; 2];
+type DeliveryReceipt = [ShortHash; 2];
 
 #[derive(Default)]
 struct ReceiptTable {
     written: HashMap<ShortHash, ShortHash>,
-    unwritten: Vec<Receipt>,
+    unwritten: Vec<DeliveryReceipt>,
     unreleased: Vec<StoredBytes>,
     /// The files of the released results that this run reuses, with their tasks.
     reused: Vec<(u32, PathBuf)>,
@@ -127,11 +127,11 @@ impl ReleasedFiles {
         Ok(std::mem::take(&mut table.unreleased))
     }
 
-    fn append(&self, receipts: &[Receipt]) -> io::Result<()> {
+    fn append(&self, receipts: &[DeliveryReceipt]) -> io::Result<()> {
         let mut file = File::options().append(true).create(true).open(&self.path)?;
         let length = file.metadata()?.len();
         // An interrupted write may have left a part of a receipt.
-        file.set_len(length - length % size_of::<Receipt>() as u64)?;
+        file.set_len(length - length % size_of::<DeliveryReceipt>() as u64)?;
         file.write_all(receipts.as_flattened().as_flattened())?;
         file.sync_all()?;
         // Some file systems cannot sync a directory.
