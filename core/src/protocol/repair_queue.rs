@@ -13,7 +13,7 @@ use crate::protocol::values::VALUE_KIND;
 /// The copies of a batch count only when it ends, so it has at most this many bytes, unless it has a single copy.
 const BATCH_BYTES: u64 = 8 << 20;
 /// A disk gets another batch while it has fewer than this many batches and bytes in flight.
-const WINDOW_BATCHES: usize = 4;
+pub const WINDOW_BATCHES: usize = 4;
 const WINDOW_BYTES: u64 = 32 << 20;
 
 /// What a further failure could do to a checkpoint.

@@ -340,6 +340,8 @@ pub const PARALLEL_LARGE_SAVES: usize = 2;
 pub const SLOWEST_COPY_BYTES_PER_SECOND: u64 = 8 << 20;
 /// The timeout of one request to repair copies.
 pub const REPAIR_DEADLINE: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent repair requests per disk.
+pub const REPAIR_ROUNDS: usize = crate::protocol::repair_queue::WINDOW_BATCHES;
 /// How long a leader pauses after a scan that finds no copy to repair, as a multiple of the scan's duration.
 pub const REPAIR_REST: u32 = 9;
 /// The maximum number of actor directory entries that are scanned in one step.
