@@ -12,9 +12,7 @@ use crate::checkpoint::boundaries::{self, Successors};
 use crate::checkpoint::chunk::{Chunk, pack};
 use crate::checkpoint::content::Content;
 use crate::checkpoint::manifest::{self, Manifest};
-use crate::limits::{
-    CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PACKED_VALUE_BYTES, PARALLEL_CUTS,
-};
+use crate::limits::{CHUNK_BYTES, CHUNKED_BYTES, CUT_PART_BYTES, MAX_CHECKPOINT_BYTES, PARALLEL_CUTS};
 use crate::store::ChunkDigest;
 use crate::task::run_blocking;
 use crate::util::rope::Segment;
@@ -45,7 +43,7 @@ impl Cutting {
         const FINE_BELOW_BYTES: usize = 2 << 20;
         let is_fine = has_versions && length < FINE_BELOW_BYTES;
         let chunk = if is_fine { self.chunk.min(FINE_CHUNK_BYTES) } else { self.chunk };
-        Self { from: self.from.min(PACKED_VALUE_BYTES), chunk, ..self }
+        Self { from: self.from.min(crate::store::PACKED_VALUE_BYTES), chunk, ..self }
     }
 }
 

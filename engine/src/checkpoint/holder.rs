@@ -96,7 +96,9 @@ impl Checkpoints {
             if !chunks.is_empty() {
                 let mut keeper = Keeper::new(self, &key.actor);
                 let wanted = keeper.begin(&manifest, &chunks).await?;
-                bytes += wanted.iter().map(|at| chunks[*at].len() as u64).sum::<u64>();
+                if !crate::id::is_job_record(&key.actor) {
+                    bytes += wanted.iter().map(|at| chunks[*at].len() as u64).sum::<u64>();
+                }
                 keepers.push((keeper, chunks, wanted));
             }
         }

@@ -13,7 +13,7 @@ use crate::checkpoint::chunk_pins::{ChunkWriter, InUse};
 use crate::checkpoint::encoded::EncodedCheckpoint;
 use crate::checkpoint::manifest::{Manifest, is_copy};
 use crate::checkpoint::space::is_no_space;
-use crate::id::ActorId;
+use crate::id::{ActorId, is_job_record};
 use crate::limits::{CHUNK_READ_BYTES, CHUNK_READS_AHEAD};
 use crate::store::{ChunkDigest, CopyKey, Store, Written, durably};
 use crate::task::run_blocking;
@@ -28,7 +28,9 @@ impl Checkpoints {
         &self,
         copies: impl Iterator<Item = (&'a CopyKey, &'a EncodedCheckpoint)> + Clone,
     ) -> io::Result<()> {
-        let bytes = copies.clone().map(|(_, copy)| copy.new_chunk_bytes() as u64).sum();
+        // Only the store knows how much of its reserve a job's records may use.
+        let bulk = copies.clone().filter(|(key, _)| !is_job_record(&key.actor));
+        let bytes = bulk.map(|(_, copy)| copy.new_chunk_bytes() as u64).sum();
         // Until copies name them.
         let _in_use = self.with_space(bytes, self.store_chunks(copies.clone())).await?;
         self.store_manifests(copies.map(|(key, copy)| (key.clone(), copy.manifest.clone())).collect()).await

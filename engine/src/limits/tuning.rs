@@ -297,9 +297,6 @@ pub const CHUNK_WRITE_BYTES: usize = 8 << 20;
 /// The size in bytes from which a batch of chunks bypasses the store's write-ahead log. A separate file needs more
 /// syncs, but the bytes are written only once.
 pub const UNLOGGED_CHUNK_BYTES: usize = 1 << 20;
-/// The size in bytes from which a job's value is cut into chunks and gets a file of its own. File systems typically
-/// have one inode for this much space.
-pub const PACKED_VALUE_BYTES: usize = 16 << 10;
 /// The maximum gap between two chunks in a file that are fetched with a single read, in bytes.
 pub const PACK_GAP_BYTES: u64 = 32 << 10;
 /// The maximum number of pending chunk writes for one copy.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::id::NodeId;
+use crate::id::{NodeId, is_value};
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::shared::Shared;
 use crate::report::BlockerKind;
@@ -29,7 +29,9 @@ impl Shared {
             }
             if let Some((actor, full_disks)) = self.checkpoints.waiting_for_space() {
                 last_seen = self.own.now();
-                wait.set(cause(&actor, &full_disks));
+                // The key of a value means nothing to a user.
+                let unsaved = if is_value(&actor) { "the job's data".into() } else { actor.to_string() };
+                wait.set(cause(unsaved, &full_disks));
             } else if self.own.now().since(last_seen) >= RETRY_GAP {
                 // Without a lease, nothing is saved, and another blocker says why.
                 match self.hosting.failing_save().filter(|_| self.gate.is_open()) {

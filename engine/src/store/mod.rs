@@ -48,6 +48,10 @@ use std::task::Poll;
 
 use crate::id::{ActorId, Epoch};
 
+/// The size in bytes from which a job's value is cut into chunks and gets a file of its own. File systems typically
+/// have one inode for this much space.
+pub(crate) const PACKED_VALUE_BYTES: usize = 16 << 10;
+
 /// A callback that is called once, when a write is durable or has failed.
 ///
 /// It is dropped without being called only if the process exits or the in-memory store simulates a crash. The callback

@@ -93,7 +93,7 @@ fn a_job_on_full_disks_states_its_blocker_resends_nothing_and_continues_with_spa
         assert!(sent < 4 * VALUE_BYTES as u64, "{sent} bytes, including heartbeats");
         let blocker = job.cluster.peer(0).report().blockers.remove(0);
         assert!(blocker.kind == BlockerKind::Disk && blocker.waited_ms > 100_000, "{blocker:?}");
-        assert!(blocker.awaited.contains("on peer-1, peer-2, peer-3 to save standin.value/"), "{blocker:?}");
+        assert!(blocker.awaited.contains("on peer-1, peer-2, peer-3 to save the job's data"), "{blocker:?}");
         assert_eq!(reported_full(&job.cluster), [0, 1, 2]);
         job.cluster.peer(0).create("small", Counter { n: 1 }, Placement::Here).await.unwrap();
 

@@ -10,7 +10,8 @@ use std::io;
 use std::sync::MutexGuard;
 
 use crate::id::{ActorId, is_value};
-use crate::limits::{MAX_STORED_VALUE_BYTES, PACKED_VALUE_BYTES, UNLOGGED_CHUNK_BYTES};
+use crate::limits::{MAX_STORED_VALUE_BYTES, UNLOGGED_CHUNK_BYTES};
+use crate::store::PACKED_VALUE_BYTES;
 use crate::store::error::{corrupt, refused};
 use crate::store::rocks::RocksStore;
 use crate::store::rocks::batch::StoreBatch;

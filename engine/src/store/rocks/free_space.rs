@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use crate::id::{ActorId, is_job_record};
 use crate::limits::{KEPT_ROOM_BYTES, KEPT_ROOM_SHARE};
 
 pub(super) struct FreeSpace {
@@ -31,9 +32,15 @@ impl FreeSpace {
         self.look().ok().map(|(free, kept)| free.saturating_sub(kept))
     }
 
-    /// Refuses so many bytes if too little is left with them.
-    pub(super) fn admit(&self, bytes: usize) -> io::Result<()> {
+    /// Refuses so many bytes if too little is left with them. A job's records may use half of the reserve, so that it
+    /// can start on a full disk and delete its data.
+    pub(super) fn admit<'a>(
+        &self,
+        bytes: usize,
+        mut of: impl Iterator<Item = &'a ActorId>,
+    ) -> io::Result<()> {
         let (free, kept) = self.look()?;
+        let kept = if of.all(is_job_record) { kept / 2 } else { kept };
         if free < kept.saturating_add(bytes as u64) {
             let why = format!(
                 "the disk is nearly full: {free} bytes are free, of which {kept} are reserved for the log"

@@ -355,7 +355,10 @@ impl Store for RocksStore {
     }
 
     fn copies_put(&self, copies: Vec<(CopyKey, Bytes)>, done: Durable) {
-        match self.room.admit(copies.iter().map(|(_, bytes)| bytes.len()).sum()) {
+        match self.room.admit(
+            copies.iter().map(|(_, bytes)| bytes.len()).sum(),
+            copies.iter().map(|(key, _)| &key.actor),
+        ) {
             Ok(()) => self.put_copies(copies, done),
             Err(full) => done(Err(full)),
         }
@@ -374,7 +377,7 @@ impl Store for RocksStore {
     }
 
     fn chunks_put(&self, actor: &ActorId, chunks: Vec<(ChunkDigest, Bytes)>, done: Durable) {
-        match self.room.admit(chunks.iter().map(|(_, bytes)| bytes.len()).sum()) {
+        match self.room.admit(chunks.iter().map(|(_, bytes)| bytes.len()).sum(), std::iter::once(actor)) {
             Ok(()) => self.put_chunks(actor, &chunks, done),
             Err(full) => done(Err(full)),
         }
