@@ -74,7 +74,7 @@ async fn take_part(mut stage: ActiveStage, out: mpsc::Sender<ReaderEvent>) -> Re
     };
     if let Some(digest) = &old.digest {
         if stage.plan.inputs.old_digest().is_none_or(|own| own.as_bytes() != digest.as_slice()) {
-            return Err(differs_from_earlier_run(&stage));
+            return Err(note_mismatch(&stage, differs_from_earlier_run(&stage), false));
         }
         notices::announce_reuse(&stage);
     }
@@ -154,16 +154,24 @@ fn differs_from_earlier_run(stage: &ActiveStage) -> JobError {
     ))
 }
 
-/// Whether this process may disagree with others that have the same program. If it handled the error like a task's
-/// failure, its result would become theirs. A lone process, or one in a rolling upgrade, may differ on purpose.
-fn has_diverged(stage: &ActiveStage, header: &StageHeader) -> bool {
-    let host = stage.peer.job_host();
+/// Remembers an error about other inputs if this process may disagree with others that have the same program. If it
+/// handled the error like a task's failure, its result would become theirs. A lone process, or one in a rolling
+/// upgrade, may differ on purpose.
+fn note_mismatch(stage: &ActiveStage, error: JobError, is_same_program: bool) -> JobError {
+    let (host, name) = (stage.peer.job_host(), &stage.plan.name);
     let workers = host.members(Some(SchedulerActor::KIND)).members;
     let is_upgrade = workers.iter().any(|it| it.standing == Standing::Up && it.program != host.program());
     // Members that have left may be about to restart.
     let is_alone = workers.len() <= 1;
-    stage.memory.outcome.get().is_none()
-        && (host.runs_same_program(header.site_of) || !(is_upgrade || is_alone))
+    if stage.memory.outcome.get().is_none() && (is_same_program || !(is_upgrade || is_alone)) {
+        let revisable = (!is_same_program).then(|| RevisableStage {
+            name: name.claim.name.clone(),
+            inputs_digest: stage.plan.digest.clone(),
+            revisions: name.scope.revisions(),
+        });
+        name.scope.note_mismatch(InputMismatch { error: error.clone(), revisable });
+    }
+    error
 }
 
 /// Removes one harmless difference: in the circumstances of the start, or a deliberate one in its place in the program.
@@ -172,18 +180,8 @@ async fn resolve_conflict(stage: &ActiveStage, header: &StageHeader) -> Result<(
         return stage.plan.name.claim.confirm(stage, header).await;
     }
     if header.digest != stage.plan.digest || !stage.plan.name.scope.is_foreign_site(header.site).await {
-        let error = conflict(stage, header);
-        if has_diverged(stage, header) {
-            let is_revisable = !stage.peer.job_host().runs_same_program(header.site_of);
-            let name = &stage.plan.name;
-            let revisable = is_revisable.then(|| RevisableStage {
-                name: name.claim.name.clone(),
-                inputs_digest: stage.plan.digest.clone(),
-                revisions: name.scope.revisions(),
-            });
-            name.scope.note_mismatch(InputMismatch { error: error.clone(), revisable });
-        }
-        return Err(error);
+        let is_same_program = stage.peer.job_host().runs_same_program(header.site_of);
+        return Err(note_mismatch(stage, conflict(stage, header), is_same_program));
     }
     stage.plan.site.store(header.site, Ordering::Relaxed);
     Ok(())

@@ -51,6 +51,21 @@ async fn the_half_finished_job_of_every_release_is_rescued_without_repeating_a_f
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_ignores_other_inputs_than_those_of_a_release_cannot_finish_the_job() {
+    logs();
+    for release in JOB.releases() {
+        let dir = tempfile::tempdir().unwrap();
+        JOB.unpack(&release, dir.path());
+        let peers = restart(dir.path(), None).await;
+        let job = Job::on(peers[0].clone()).await.unwrap();
+        let other = job.map(1..=FINISHED_TASKS, |n| *n);
+        let error = timeout(PATIENCE, other.into_future()).await.unwrap().unwrap_err().to_string();
+        let finish = timeout(PATIENCE, job.finish(0_u64)).await.unwrap();
+        assert_eq!(finish.map_err(|error| error.to_string()), Err(error), "{release}");
+    }
+}
+
 /// Only the first peer gets the location.
 async fn restart(dir: &Path, mut location: Option<Location>) -> Vec<Peer> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
