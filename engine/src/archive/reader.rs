@@ -21,7 +21,7 @@ use crate::util::lock::lock;
 
 /// The largest encoded state or index. The directory's own limit keeps both far below it.
 const MAX_TRAILER_BYTES: u64 = 4 << 30;
-pub(super) const INDEXES_IN_FLIGHT: usize = 16;
+pub(super) const INDEXES_IN_FLIGHT: usize = 64;
 /// Small records are read in cached blocks, because a request for each would take most of the time of a restore.
 const BLOCK_BYTES: u64 = 256 << 10;
 const CACHED_BLOCKS: usize = 256;

@@ -102,7 +102,7 @@ impl Job {
         Spawner::on(thread.clone()).spawn(self.clone().exit_if_cancelled());
         let is_multi_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let owner = JobOwner { job: self.clone(), thread, is_multi_threaded };
-        Self { inner: self.inner.clone(), parameters: None, _owner: Some(Arc::new(owner)) }
+        Self { inner: self.inner.clone(), parameters: None, state_check: None, _owner: Some(Arc::new(owner)) }
     }
 
     /// A cancellation also ends a program that is busy outside the job's calls, and so does not receive the error.

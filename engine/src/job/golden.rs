@@ -21,6 +21,7 @@ use crate::job::scheduler_actor::{
 use crate::job::scheduler_actor::{EnterRun, WholeLog};
 use crate::job::stored_outcome::{FindOutcome, StoredOutcome};
 use crate::job::tasks::added_inputs::AddedInputs;
+use crate::job::tasks::iterate::RoundOutcome;
 use crate::job::topic::{Publish, Retry, Subscribers, SubscriptionChange, Topic, WaitingMessage};
 use crate::job::value_actors::{ReadPart, ValuePart};
 use crate::job::verdict::{AreAllWaiting, CheckFailure, DeclareStance, JobRuns, ProcessStance, RunVerdict};
@@ -159,6 +160,7 @@ pub(crate) fn samples(to: &mut Samples) {
     to.named("runs with declared parameters", [JobRuns { declared, ..JobRuns::default() }]);
     let location = ValueRef { key: "map0/7-1-0-stored-bytes-0".into(), offset: 0, len: 5 << 30 };
     to.named("handle of bytes", [StoredBytes(Stored { location, value: PhantomData })]);
+    to.named("outcome of a round", [RoundOutcome::Ok(7), RoundOutcome::Err(300), RoundOutcome::Final(300)]);
 }
 
 fn added_inputs(to: &mut Samples) {

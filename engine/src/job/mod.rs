@@ -125,6 +125,8 @@ pub struct Job {
     inner: Arc<JobState>,
     /// Set by [`Job::with_parameters`].
     parameters: Option<Arc<Parameters>>,
+    /// Set by [`Job::reuse_if`].
+    state_check: Option<Arc<tasks::ResultCheck>>,
     /// Set in the clones that a program holds after [`Job::start`].
     #[cfg(feature = "job")]
     _owner: Option<Arc<exit::JobOwner>>,
@@ -244,6 +246,7 @@ impl Job {
         Self {
             inner,
             parameters: None,
+            state_check: None,
             #[cfg(feature = "job")]
             _owner: None,
         }

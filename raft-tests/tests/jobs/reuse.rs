@@ -114,6 +114,26 @@ fn a_scope_gets_the_result_of_its_own_parameters_and_warns_if_it_has_none() {
 }
 
 #[test]
+fn a_loop_starts_again_from_another_first_state_or_if_its_result_is_refused() {
+    on_simulated_ground(async {
+        let outcomes = resume_each(&["", "", "", ""], |job, version, ran| async move {
+            let step = |_, state: u64| {
+                let next = stage(&job, "step", &[state], 0, &ran);
+                async { Ok(std::ops::ControlFlow::Break::<u64, u64>(next.await?[0])) }
+            };
+            let check =
+                move |result: &u64| if version == 3 { Err(format!("{result} is old")) } else { Ok(()) };
+            let declared = job.with_parameters(Parameters::new()).reuse_if(check);
+            declared.iterate("loop", if version < 2 { 1 } else { 2 }, step).await
+        });
+        assert_eq!(
+            outcomes.await,
+            [(Ok(10), vec![1]), (Ok(10), vec![]), (Ok(20), vec![2]), (Ok(20), vec![2])]
+        );
+    });
+}
+
+#[test]
 fn a_handled_failure_is_retried_by_the_next_run_of_a_finished_job() {
     on_simulated_ground(async {
         let outcomes = resume_each(&["", ""], |job, version, ran| async move {

@@ -52,9 +52,9 @@ impl Job {
         let is_missing =
             |number: &u64| values::part_id(&value.key, *number).is_ok_and(|it| !host.is_created(&it));
         let count_missing = || values::parts(value).filter(is_missing).count();
-        let (patience, step) = (host.lease() * earlier.len() as u32, host.timing().heartbeat);
+        let (timeout, step) = (host.lease() * earlier.len() as u32, host.timing().heartbeat);
         let (mut missing, mut since) = (count_missing(), host.now());
-        while missing > 0 && host.now().since(since) < patience && host.is_usable() {
+        while missing > 0 && host.now().since(since) < timeout && host.is_usable() {
             sleep(step).await;
             if std::mem::replace(&mut missing, count_missing()) > missing {
                 since = host.now();

@@ -2,8 +2,8 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use crate::job::scheduler_actor::{CurrentRound, ask};
 use crate::job::tasks::attempt::TaskAttempt;
 use crate::job::tasks::inputs::StageInputs;
 use crate::job::tasks::plan::{ActiveStage, StagePlan, TaskBody};
-use crate::job::tasks::reader::{StageStanding, standing};
+use crate::job::tasks::reader::standing;
 use crate::job::tasks::results::with_remedy;
 use crate::job::tasks::reuse;
 use crate::job::tasks::scope::{InProgress, ROUND, RoundPhase, StageScope};
 use crate::job::tasks::stored::collect_handles;
-use crate::job::{Job, JobError, codec};
+use crate::job::{Job, JobError, Parameters, codec};
 use crate::limits::TASK_ATTEMPTS;
 use crate::peer::job_host::{LostCalls, WaitCause};
 use crate::report::BlockerKind;
@@ -30,8 +30,17 @@ use crate::util::lock::lock;
 /// How often a process that joins a loop checks that the outcome for which it waits still exists.
 const OUTCOME_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The outcome of a round, as it is stored: the state for the next round, or the loop's result.
-type RoundOutcome<S, R> = Result<S, R>;
+/// The outcome of a round, as it is stored. Earlier releases have stored a `Result`, whose names it keeps.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub(in crate::job) enum RoundOutcome<S, R> {
+    /// The state for the next round.
+    Ok(S),
+    /// The loop's result. The loop ends in this round.
+    Err(R),
+    /// The loop's result, which is stored again in the final round. The loop ends there. From log level 8 on.
+    Final(R),
+}
 
 /// Closes a round when it ends or is dropped.
 struct OpenRound(Arc<StageScope>);
@@ -61,7 +70,8 @@ impl Job {
     /// Every process runs the loop, and all continue with the same state: the first one that any of them produces. A
     /// replacement joins at the current round, and a process that falls two rounds behind skips ahead, which drops the
     /// future of its current step. Do not assume that a process runs `step` for every round. The first `initial` is
-    /// stored too, so it may be random. To start again from another one, call [`Job::revise`] before the loop.
+    /// stored too, so it may be random. To start again from another one, call [`Job::revise`] before the loop. If the
+    /// loop [declares parameters](Job::with_parameters), `initial` is one of them instead.
     ///
     /// Stages that `step` starts belong to the round. Their results and stored values are deleted after the following
     /// round or when the loop ends, so disk use does not grow. A stored value is kept for as long as the state or the
@@ -124,24 +134,30 @@ impl Job {
         F: Future<Output = Result<ControlFlow<R, S>, JobError>>,
     {
         let mut name = self.named(name)?;
-        if self.parameters.is_some() {
-            self.declare_loop(&mut name).await?;
+        if let Some(parameters) = self.parameters.as_deref().cloned() {
+            let parameters = if leaves_data { parameters.for_loop(&initial) } else { parameters };
+            self.declare_loop(&mut name, parameters).await?;
         }
         name.0.mark_loop(false);
         let initial = Arc::new(codec::encode_verified(RoundOutcome::<S, R>::Ok(initial))?);
         // Round 0 only stores the initial state, which may differ between processes.
         let (mut round, mut outcome) = self.join_loop(&name, &initial).await?;
-        let (mut losses, mut failures, mut has_stepped) = (0, 0, false);
+        let (mut losses, mut failures) = (0, 0);
         loop {
             let state = match codec::decode::<RoundOutcome<S, R>>(&outcome)
                 .map_err(|e| with_remedy(&format!("the state of loop {:?}", name.0.title), e))?
             {
-                Ok(state) => state,
-                Err(result) => {
-                    if leaves_data && round != FINAL_ROUND {
-                        let (_, handles) = collect_handles(|| codec::encode_unchecked(&result));
-                        round = self.finalize_loop(&name, round, outcome, handles, has_stepped).await?;
-                    }
+                RoundOutcome::Ok(state) => state,
+                RoundOutcome::Final(result)
+                    if round != FINAL_ROUND && self.inner.stages.outcome.get().is_none() =>
+                {
+                    let (_, handles) = collect_handles(|| codec::encode_unchecked(&result));
+                    let last = OpenRound(name.0.round(FINAL_ROUND)?);
+                    self.agree(&name, &last, Some(Arc::new(outcome)), handles).await?;
+                    drop(last);
+                    return self.end_loop(&name, FINAL_ROUND, None).await.map(|()| result);
+                }
+                RoundOutcome::Err(result) | RoundOutcome::Final(result) => {
                     return self.end_loop(&name, round, None).await.map(|()| result);
                 }
             };
@@ -176,9 +192,13 @@ impl Job {
             losses = 0;
             failures = 0;
             let (proposed, handles) = collect_handles(|| {
-                flow.map(|flow| match flow? {
-                    ControlFlow::Continue(state) => codec::encode_verified(RoundOutcome::<S, R>::Ok(state)),
-                    ControlFlow::Break(result) => codec::encode_verified(RoundOutcome::<S, R>::Err(result)),
+                let has_final_round = leaves_data && self.host().has_declared_stages();
+                flow.map(|flow| {
+                    codec::encode_verified(match flow? {
+                        ControlFlow::Continue(state) => RoundOutcome::Ok(state),
+                        ControlFlow::Break(result) if has_final_round => RoundOutcome::Final(result),
+                        ControlFlow::Break(result) => RoundOutcome::Err(result),
+                    })
                 })
             });
             let agreed = match proposed {
@@ -191,7 +211,6 @@ impl Job {
                 _ => None,
             };
             drop(next);
-            has_stepped = agreed.is_some();
             (round, outcome) = match agreed {
                 Some(agreed) => (round + 1, agreed),
                 None => self.join_loop(&name, &initial).await?,
@@ -258,11 +277,18 @@ impl Job {
 
     /// Gives a loop the key of an earlier one with the same parameters, or a new one. To the rules of reuse, a loop is
     /// a stage with one task, whose result is that key.
-    fn declare_loop<'a>(&'a self, name: &'a mut InProgress) -> BoxFuture<'a, Result<(), JobError>> {
+    fn declare_loop<'a>(
+        &'a self,
+        name: &'a mut InProgress,
+        parameters: Parameters,
+    ) -> BoxFuture<'a, Result<(), JobError>> {
         let open = async move {
             let (inputs, digest) = StageInputs::new(vec![()], None);
             let body = TaskBody::Blocking(Box::new(|_| Ok(vec![])));
             let mut plan = StagePlan::new(self, name, Arc::new(inputs), digest?, body);
+            plan.accepts.clone_from(&self.state_check);
+            plan.continues_unfinished = parameters.continues_unfinished;
+            plan.parameters = Some(parameters);
             name.0.scope.check_no_error_skipped()?;
             name.0.scope.admit_stage(&name.0.claim.name, 0, &plan.digest)?;
             let declared = plan.declare(self, name, true).await?;
@@ -309,37 +335,6 @@ impl Job {
             calls.confirm().await.inspect_err(note_loss)?;
         }
         Ok(flow)
-    }
-
-    /// Stores a loop's result in its final round, and returns the round in which the loop ends.
-    ///
-    /// A replay does not begin that round. An earlier release has ended the loop without it, and concurrent branches
-    /// must continue in the same order as they did then.
-    fn finalize_loop<'a>(
-        &'a self,
-        name: &'a InProgress,
-        last_round: u64,
-        outcome: Vec<u8>,
-        handles: Vec<ValueRef>,
-        has_stepped: bool,
-    ) -> BoxFuture<'a, Result<u64, JobError>> {
-        async move {
-            if !self.host().has_declared_stages() || self.inner.stages.outcome.get().is_some() {
-                return Ok(last_round);
-            }
-            let round = OpenRound(name.0.round(FINAL_ROUND)?);
-            if !has_stepped {
-                let (key, turn) =
-                    (name.0.outcome(round.0.clone()).0.key.clone(), self.inner.stages.turns.enter_first());
-                let found =
-                    turn.awaiting(standing(self.peer(), &key)).await.map_err(|error| self.explain(error))?;
-                if found == StageStanding::Absent {
-                    return Ok(last_round);
-                }
-            }
-            self.agree(name, &round, Some(Arc::new(outcome)), handles).await.map(|_| FINAL_ROUND)
-        }
-        .boxed()
     }
 
     /// Holds back a loop's end like that of a stage, so that concurrent branches continue alike in all processes.

@@ -36,7 +36,7 @@ pub(super) type BlockingBody = dyn Fn(&Arc<TaskAttempt>) -> TaskOutput + Send + 
 type AsyncBody = dyn Fn(&Arc<TaskAttempt>) -> BoxFuture<'static, TaskOutput> + Send + Sync;
 
 /// Returns why a task's encoded result from an earlier run must not be reused.
-pub(super) type ResultCheck = dyn Fn(u32, &[u8]) -> Result<(), String> + Send + Sync;
+pub(in crate::job) type ResultCheck = dyn Fn(u32, &[u8]) -> Result<(), String> + Send + Sync;
 
 /// The delay before a task's first retry, unless the stage sets another.
 const DEFAULT_BACKOFF: Duration = Duration::from_secs(2);
@@ -91,6 +91,8 @@ pub(super) struct StagePlan {
     pub(super) is_declared_outcome: bool,
     pub(super) watched: Option<Parameters>,
     pub(super) accepts: Option<Arc<ResultCheck>>,
+    /// See [`Parameters::continue_unfinished_scope`].
+    pub(super) continues_unfinished: bool,
     /// The stage whose failed tasks this one retries, and the number of this retry.
     pub(super) retries: Option<(Arc<StageName>, u32)>,
 }
@@ -128,6 +130,7 @@ impl StagePlan {
             is_declared_outcome: job.parameters.is_some() && name.0.is_outcome(),
             watched: None,
             accepts: None,
+            continues_unfinished: false,
             retries: None,
         }
     }

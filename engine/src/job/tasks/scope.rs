@@ -1,5 +1,6 @@
 //! How stages get the same keys in all processes. A scope is the whole program, or one round of a loop.
 
+mod in_progress;
 pub(super) mod skipped_errors;
 mod start_records;
 
@@ -26,6 +27,7 @@ use crate::job::tasks::starts::{NameStart, StartHistory};
 use crate::task::SpawnMark;
 use crate::util::lock::lock;
 use crate::util::watch;
+pub(super) use in_progress::InProgress;
 
 /// The maximum length of the name of a stage or loop, in bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -135,6 +137,10 @@ struct RunningLoop {
     first_step: Option<SpawnMark>,
     concurrent: Arc<Mutex<ConcurrentStarts>>,
     observer: Arc<Mutex<StepObserver>>,
+}
+
+pub(super) fn round_prefix(loop_key: &str, round: u64) -> String {
+    format!("{loop_key}@{round}/")
 }
 
 pub(super) fn describe_name(name: &str) -> String {
@@ -543,7 +549,7 @@ impl StageName {
         Ok(Arc::new(StageScope {
             observers: self.scope.observers.iter().cloned().chain(observer).collect(),
             loop_records: self.scope.loop_records.iter().chain([&self.concurrent]).cloned().collect(),
-            prefix: format!("{}@{round}/", self.key),
+            prefix: round_prefix(&self.key, round),
             title: title_of_round(&self.title, round),
             parent: Some(self.scope.clone()),
             depth: self.scope.depth + 1,
@@ -558,40 +564,5 @@ pub(super) struct InStep<'a>(&'a StageScope);
 impl Drop for InStep<'_> {
     fn drop(&mut self) {
         self.0.note_step_event(-1);
-    }
-}
-
-/// Marks a stage or loop as in progress, until it is dropped.
-pub(super) struct InProgress(pub(super) Arc<StageName>);
-
-impl InProgress {
-    /// Must precede the first use of the key.
-    pub(super) fn rekey(&mut self, key: &str) {
-        key.clone_into(&mut Arc::make_mut(&mut self.0).key);
-    }
-}
-
-impl Drop for InProgress {
-    fn drop(&mut self) {
-        if lock(&self.0.scope.names).loops.contains_key(&self.0.key) {
-            self.0.scope.inherit_skipped_error(&self.0.key);
-        }
-        let mut names = lock(&self.0.scope.names);
-        names.active_maps -= usize::from(self.0.map.is_some());
-        names.running.remove(&self.0.key);
-        lock(&self.0.scope.root().running_in_rounds).remove(&self.0.key);
-        names.loops.remove(&self.0.key);
-        if let Some(name) = &self.0.name {
-            names.active.remove(name);
-        }
-        if !self.0.is_outcome() {
-            let (NameClaim { name, start, .. }, now) = (&*self.0.claim, Instant::now());
-            names.starts.end(name, now);
-            names.starts.pass_item(&self.0.position);
-            for running in names.loops.values() {
-                lock(&running.observer).note_outside_stage(name, start.at, now);
-            }
-            self.0.scope.note_step_event(1);
-        }
     }
 }

@@ -104,9 +104,10 @@ pub(super) fn why_gone(error: &CallError) -> &'static str {
         "a stored value no longer exists, because all its copies are lost; restore an earlier savepoint, or call \
          `Job::revise` before the stage that has stored it, outside any loop or scope"
     } else {
-        "a stored value no longer exists: it belongs to a scope or to an earlier round of a loop, and was not part of \
-         their result or state; or it was released or `drop-superseded` has deleted it, and the stage that has stored \
-         it must be redone; or the attempt that stored it did not succeed"
+        "a stored value no longer exists. If it was released, or `drop-superseded` has deleted it, compute it again \
+         with `--redo NAME` or STANDIN_REDO=NAME, where NAME is the stage that has stored it, its outermost scope, or \
+         the first stage of a released chain. Otherwise its attempt did not succeed, or it belongs to a scope or to an \
+         earlier round of a loop, and was not part of their result or state"
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
 
-use super::earlier::{append_new, inherited_results, read_digests, unless_gone};
+use super::earlier::{append_new, inherited_results, latest_outcome, read_digests, unless_gone};
 use super::open::DeclaredStage;
 use crate::job::JobError;
 use crate::job::scheduler::TaskSet;
@@ -66,6 +66,7 @@ pub(super) async fn decide(
     let selection = lock(&catalog).select(&declared.declaration, declared.run.request.resumes);
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
     decider.found = decider.find(&selection.groups, decider.digests.clone()).await?;
+    decider.take_unfinished_scope().await?;
     if let Some((group, why)) = selection.rejected {
         decider.count_rejected(group, why).await?;
     }
@@ -131,6 +132,24 @@ impl Decider<'_> {
         compute(digests.len() as u32, move || lock(&catalog).find(&groups, &digests, &list)).await
     }
 
+    /// The scope then has the new parameters as its holder, so its result is never found under the old ones.
+    async fn take_unfinished_scope(&mut self) -> Result<(), JobError> {
+        if !self.stage.plan.continues_unfinished || self.found != [None] || self.declared.place().count > 1 {
+            return Ok(());
+        }
+        let newest = {
+            let catalog = lock(&self.catalog);
+            let found = catalog.unused(&[]).first().copied();
+            found.and_then(|found| Some((found, catalog.origin(found)?.0.key.clone())))
+        };
+        if let Some((found, key)) = newest
+            && let Some(Some((0, _))) = unless_gone(latest_outcome(&self.stage.peer, &key).await)?
+        {
+            self.found = vec![Some(found)];
+        }
+        Ok(())
+    }
+
     /// Counts the tasks that run again only because of `why`.
     async fn count_rejected(&mut self, group: usize, why: Rejection) -> Result<(), JobError> {
         if self.found.iter().all(Option::is_some) {
@@ -174,7 +193,14 @@ impl Decider<'_> {
     async fn drop_refused(&mut self) -> Result<(), JobError> {
         let Some(accepts) = self.stage.plan.accepts.clone() else { return Ok(()) };
         let candidates = lock(&self.catalog).inheritance(&self.found, &[]);
-        let mut batches = inherited_results(&self.stage.peer, &self.declared.run, &candidates);
+        let peer = &self.stage.peer;
+        let mut batches = match candidates.results.first().and(candidates.origins.first()) {
+            Some(key) if self.declared.is_loop => {
+                let outcome = unless_gone(latest_outcome(peer, key).await)?.flatten();
+                stream::iter(outcome.map(|(_, outcome)| Ok(vec![(0, Ok(outcome))]))).boxed()
+            }
+            _ => inherited_results(peer, &self.declared.run, &candidates),
+        };
         let lost = || lost_results(self.stage);
         while let Some(outcomes) = unless_gone(batches.try_next().await)?.ok_or_else(lost)? {
             let accepts = accepts.clone();
@@ -266,7 +292,15 @@ impl Decider<'_> {
             }
         }
         if declared.drops_superseded() && place.count == 1 {
-            dropped.extend(catalog.unused(&found));
+            let unused = catalog.unused(&found);
+            if unused.is_empty() && summary.rejected.is_some() {
+                crate::alert!(
+                    stage = stage.plan.name.title,
+                    advice = "to delete them, also name the stage in `--redo` or STANDIN_REDO",
+                    "the earlier results of a stage are kept, because a run has used its name several times"
+                );
+            }
+            dropped.extend(unused);
         }
         let predecessor = catalog.stages().find(|it| {
             it.position() == (place.run - 1, place.count, 0)

@@ -14,13 +14,14 @@ use tokio::time::sleep;
 
 use crate::job::retry::retrying;
 use crate::job::runs::ResumeRequest;
-use crate::job::scheduler::log_of_parked;
 use crate::job::scheduler::messages::{
     LogSlice, Payload, StageRemainder, TaskRecord, TaskResult, archive_key,
 };
-use crate::job::scheduler_actor::{EnterRun, WholeLog, ask};
+use crate::job::scheduler::{OUTCOME_STAGE, log_of_parked};
+use crate::job::scheduler_actor::{CurrentRound, EnterRun, WholeLog, ask};
 use crate::job::tasks::fetch::{FETCHES_IN_FLIGHT, plan_fetch};
 use crate::job::tasks::reader::{ReadOutcome, read_archive, read_parked};
+use crate::job::tasks::scope::round_prefix;
 use crate::job::{JobError, codec, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
@@ -182,6 +183,32 @@ impl CurrentRun {
     }
 }
 
+/// The last complete round of the loop with this key, and its outcome.
+pub(super) async fn latest_outcome(peer: &Peer, key: &str) -> Result<Option<(u64, Vec<u8>)>, JobError> {
+    let current = ask(peer, &CurrentRound(key.to_owned())).await?;
+    for round in [current, current.saturating_sub(1)] {
+        let stage = round_prefix(key, round) + OUTCOME_STAGE;
+        let log = match ask(peer, &WholeLog(stage.clone())).await? {
+            Some(log) => Some(log),
+            None => unless_gone(read_archive(peer, &stage).await)?,
+        };
+        let Some(log) = log else { continue };
+        let records: Vec<_> = entries(peer.clone(), &stage, log).try_concat().await?;
+        if let Some(outcome) = records.into_iter().find_map(|TaskRecord(_, result)| payload_of(result)) {
+            return Ok(Some((round, values::resolve(peer, outcome).await?)));
+        }
+    }
+    Ok(None)
+}
+
+/// What a successful task has returned.
+fn payload_of(result: TaskResult) -> Option<Payload> {
+    match result {
+        TaskResult::Done(it) | TaskResult::Expanded(it, _) | TaskResult::WithValues(it, ..) => Some(it),
+        _ => None,
+    }
+}
+
 pub(super) fn unless_gone<T>(read: Result<T, JobError>) -> Result<Option<T>, JobError> {
     match read {
         Err(JobError::Call(error)) if values::is_gone(&error) => Ok(None),
@@ -247,12 +274,7 @@ pub(in crate::job::tasks) fn inherited_results(
         let renumber = move |TaskRecord(source, result)| {
             let InheritedRange(first, length, _, start) =
                 ranges[ranges.partition_point(|it| it.3 <= source).checked_sub(1)?];
-            let (TaskResult::Done(result)
-            | TaskResult::Expanded(result, _)
-            | TaskResult::WithValues(result, ..)) = result
-            else {
-                return None;
-            };
+            let result = payload_of(result)?;
             (source - start < length)
                 .then(|| TaskRecord(first.saturating_add(source - start), TaskResult::Done(result)))
         };

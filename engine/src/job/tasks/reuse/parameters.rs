@@ -1,9 +1,11 @@
 //! What a program declares about a stage, so that a later run can tell which results are still valid.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use standin_core::reuse::{Declaration, Digest};
 use std::sync::Arc;
 
+use crate::job::tasks::iterate::RoundOutcome;
 use crate::job::{Job, JobError, codec};
 
 /// The values on which the tasks of a stage depend, apart from their inputs.
@@ -45,6 +47,7 @@ pub struct Parameters {
     pub(super) ignore_advice: Option<String>,
     pub(super) redo_advice: Option<String>,
     pub(in crate::job::tasks) note: Option<String>,
+    pub(in crate::job::tasks) continues_unfinished: bool,
 }
 
 impl Parameters {
@@ -106,6 +109,20 @@ impl Parameters {
         self
     }
 
+    /// For a scope whose stages all declare their own parameters: continues an unfinished scope of this name even if
+    /// these parameters or the code have changed, so that each stage decides what it reuses. It has no effect on a
+    /// name that a run uses more than once.
+    pub fn continue_unfinished_scope(self) -> Self {
+        Self { continues_unfinished: true, ..self }
+    }
+
+    /// Adds the first state, unless the program has declared or ignored it.
+    pub(in crate::job::tasks) fn for_loop(self, initial: &impl Serialize) -> Self {
+        let this = Self { continues_unfinished: false, ..self };
+        let is_declared = this.declaration.computation.parameters.contains_key("initial");
+        if is_declared { this } else { this.with("initial", initial) }
+    }
+
     /// Replaces the advice on how to [ignore](Self::ignore) a parameter, for a program that runs its users' code. `{}`
     /// stands for the parameter's name. An empty text gives no advice.
     pub fn advice_to_ignore(self, text: &str) -> Self {
@@ -137,7 +154,8 @@ impl Job {
     /// Returns a handle whose stages, loops and scopes declare these [`Parameters`]. Use it for one call.
     ///
     /// A loop or scope continues from the state of an earlier one with the same name and parameters. It has no inputs,
-    /// so declare everything that it depends on. A failure that it has handled is final once its round has ended.
+    /// so declare everything that it depends on, except for the first state of a loop, which is the parameter
+    /// `initial`. A failure that it has handled is final once its round has ended.
     ///
     /// ```
     /// # use standin_engine as standin;
@@ -162,6 +180,23 @@ impl Job {
     #[must_use]
     pub fn parameter<V: Serialize + ?Sized>(&self, name: &str, value: &V) -> Self {
         self.with_parameters(self.parameters.as_deref().cloned().unwrap_or_default().with(name, value))
+    }
+
+    /// Returns a handle whose loops and scopes with declared parameters continue from an earlier run only if `check`
+    /// accepts its result, or else its latest state. Both must decode as a `T`. The error says why the loop or scope
+    /// starts again, as in "a.txt has changed". One process calls it.
+    #[must_use]
+    pub fn reuse_if<T: DeserializeOwned>(
+        &self,
+        check: impl Fn(&T) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        // The state of a scope is its optional result.
+        let accepts = move |_, bytes: &[u8]| match codec::decode::<RoundOutcome<Option<T>, T>>(bytes) {
+            Ok(RoundOutcome::Ok(state)) => state.as_ref().map_or(Ok(()), &check),
+            Ok(RoundOutcome::Err(result) | RoundOutcome::Final(result)) => check(&result),
+            Err(_) => Err("its state has another type".to_owned()),
+        };
+        Self { state_check: Some(Arc::new(accepts)), ..self.clone() }
     }
 
     /// Whether a task of a stage with declared parameters has failed in this run, outside any loop or scope. A resume
