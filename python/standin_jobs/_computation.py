@@ -8,6 +8,7 @@ import contextlib
 import functools
 import hashlib
 import inspect
+import itertools
 import os
 import re
 import sys
@@ -26,6 +27,7 @@ from ._modules import ModuleSource
 
 #: Every task checks the files that the function names, and stores their versions.
 _MAX_FILE_NAMES = 256
+_SAMPLED_MEMBERS = 10
 
 
 def _positional_names(function: Any) -> Iterator[str]:
@@ -43,6 +45,15 @@ def _add_mentions(mentions: Mentions, code: types.CodeType) -> None:
             mentions.constants.add(constant)
 
 
+def _is_plain(value: object, depth: int = 3) -> bool:
+    """Whether only a change of its content changes its key. Other objects may fill a cache when they are read."""
+    if isinstance(value, (list, tuple, set, dict)) and type(value).__module__ == "builtins":
+        members = itertools.islice(value.values() if isinstance(value, dict) else value, _SAMPLED_MEMBERS)
+        return depth == 0 or all(_is_plain(member, depth - 1) for member in members)
+    # The arrays and numbers of NumPy have no attributes.
+    return (type(value).__module__ in ("builtins", "numpy") and not hasattr(value, "__dict__")) or is_generator(value)
+
+
 def _unwrapped(value: Any) -> Any:
     is_compiled = str(type(value).__module__).startswith("numba.")
     return getattr(value, "__wrapped__", value) if is_compiled or isinstance(value, CACHED_FUNCTION) else value
@@ -56,6 +67,10 @@ class Computation:
         self._keys: dict[str, dict[str, set[str]]] = {"parameters": {}, "references": {}, "code": {}}
         self._visited: dict[int, str] = {}
         self.files: set[bytes] = set()
+        #: Those that ignored variables name.
+        self.ignored_files: set[bytes] = set()
+        #: The parameters whose keys may change although they are only read.
+        self.unstable: set[str] = set()
         self.modules: set[str] = set()
         self._mentions = Mentions(set(), set())
         #: The variables that are random generators.
@@ -153,6 +168,7 @@ class Computation:
         """`uses` are the attributes that follow each use of the variable."""
         value = _unwrapped(value)
         if self._is_ignored(name):
+            self.ignored_files.update(file_names(value))
             return
         if isinstance(value, types.ModuleType):
             self._add("references", name, value.__name__)
@@ -169,10 +185,12 @@ class Computation:
 
     def _add_value(self, name: str, value: object) -> None:
         self.add_parameter(name, value)
-        if not self._is_ignored(name):
-            self.files.update(file_names(value))
-            if is_generator(value):
-                self.generators.append(name)
+        is_ignored = self._is_ignored(name)
+        if not _is_plain(value):
+            self.unstable.add(name)
+        (self.ignored_files if is_ignored else self.files).update(file_names(value))
+        if is_generator(value) and not is_ignored:
+            self.generators.append(name)
 
     def _add_object(self, name: str, value: object, attributes: dict[str, object], used: set[str]) -> None:
         """Each attribute is a parameter, so that a message can name it, and the user can ignore it."""
@@ -223,6 +241,7 @@ class Computation:
         for path, value in variables(modules, self._mentions.names | self._mentions.constants):
             name = ".".join(path)
             if self._is_ignored(name):
+                self.ignored_files.update(file_names(value))
                 continue
             if is_generator(value):
                 self.generators.append(name)
@@ -251,10 +270,18 @@ class Computation:
         )
         return [too_many] if len(self.files) > _MAX_FILE_NAMES else []
 
+    def changes_since(self, earlier: "Computation") -> list[str]:
+        before = earlier._keys["parameters"]
+        return [name for name, keys in self._keys["parameters"].items() if before.get(name, keys) != keys]
+
     def to_call(self) -> dict[str, object]:
         call: dict[str, object] = {
             kind: {name: "\n".join(sorted(keys)) for name, keys in named.items()} for kind, named in self._keys.items()
         }
-        for kind, files in (("files", self.files), ("possible_files", self._possible_files)):
+        for kind, files in (
+            ("files", self.files),
+            ("possible_files", self._possible_files),
+            ("ignored_files", self.ignored_files),
+        ):
             call[kind] = [list(name) for name in sorted(files)[:_MAX_FILE_NAMES]]
         return call | {"ignored": sorted(self._ignored)}

@@ -22,7 +22,7 @@ from ._keys import KeyMaker, lambda_outline
 from ._modules import LocalModules
 from ._options import StageOptions, check_function, checked_count, stage_call, variable_names
 from ._peer import ResponseStream
-from ._scopes import Break, OpenSteps, Step, write_value
+from ._scopes import Break, OpenSteps, Step, refusing_changes, write_value
 from ._session import Session
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
@@ -142,6 +142,9 @@ class Results(Generic[R]):
 
     def close(self) -> None:
         self._responses.close()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("the results of a running stage cannot be pickled; read them first, as with `dict(results)`")
 
     def __enter__(self) -> "Results[R]":
         return self
@@ -362,7 +365,8 @@ class Job:
         also if an edit has repeated it; then redo the stage that has stored the value. It refuses a value that the
         script has fetched outside of a scope, because a replacement would fetch it again.
         """
-        self._call({"release": locations(handles_in(handles)).decode()})
+        found = handles_in(list(handles) if isinstance(handles, Iterator) else handles)
+        self._call({"release": locations(found).decode()})
 
     def scope(
         self, function: Callable[..., R], /, *arguments: object, name: str | None = None, ignore: Collection[str] = ()
@@ -375,8 +379,9 @@ class Job:
         A replacement skips a finished scope, and a slow process stops in the middle of it, so do not rely on the
         function's side effects. Until it returns, only its thread can use the job.
 
-        A scope is reused or computed again as a whole. It belongs to its `name`, its arguments, and every value that
-        the function reaches, except for the variables in `ignore`. A changed file only causes a warning.
+        A finished scope is reused or computed again as a whole. It belongs to its `name`, its arguments, and every
+        value that the function reaches, except for the variables in `ignore`. The function must not change those
+        values. It runs again if a file that it has read or a directory that it has listed has changed.
         """
         check_function(function)
         bound = functools.partial(function, *arguments)
@@ -418,15 +423,19 @@ class Job:
         with open(os.devnull, "wb") as nowhere:
             writer = StageWriter(nowhere)
             definitions = writer.find_definitions((function, state, self._setup))
-        maker = _ScopeKeyMaker(namesakes(writer.used_classes.values()))
-        computation = Computation(maker, [*self._ignored, *variable_names(ignore)])
-        computation.add_stage_function(function, has_name=bool(given_name))
-        computation.add_setup(self._setup)
-        for initial in state:
-            computation.add_parameter("initial", initial)
-        _add_code(computation, writer, LocalModules(), session.is_positional)
-        # The tasks report the files that they use.
-        computation.files.clear()
+        classes = namesakes(writer.used_classes.values())
+
+        def compute() -> Computation:
+            computation = Computation(_ScopeKeyMaker(classes), [*self._ignored, *variable_names(ignore)])
+            computation.add_stage_function(function, has_name=bool(given_name))
+            computation.add_setup(self._setup)
+            for initial in state:
+                computation.add_parameter("initial", initial)
+            _add_code(computation, writer, LocalModules(), session.is_positional)
+            return computation
+
+        computation = compute()
+        step = refusing_changes(make_step(definitions), name, computation, compute)
         call: dict[str, object] = {"name": name, "computation": self._describe(computation, function, inputs=0)}
         if session.is_positional:
             call["bindings"] = bindings_check(name, functools.partial(function, *state))
@@ -437,7 +446,7 @@ class Job:
             if is_outermost:
                 session.note_start(name, responses)
             with contextlib.closing(responses):
-                data = self._steps.serve(peer, responses, make_step(definitions), definitions)
+                data = self._steps.serve(peer, responses, step, definitions)
         if is_outermost:
             session.note_success(name)
         return _decode(f"the result of {name}", data, definitions)

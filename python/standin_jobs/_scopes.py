@@ -2,12 +2,14 @@
 
 import contextlib
 import functools
+import itertools
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Generic, TypeVar
 
-from . import _frames, _values
+from . import _frames, _process, _reads, _values
+from ._computation import Computation
 from ._errors import JobError
 from ._handles import locations, pickled_handles
 from ._peer import Peer, ResponseStream
@@ -36,6 +38,34 @@ class Break(Generic[R]):
 
 class StepDropped(BaseException):
     """Stops the function of a scope or loop, because other processes have completed it. Let it propagate."""
+
+
+def refusing_changes(step: Step, name: str, before: Computation, compute: Callable[[], Computation]) -> Step:
+    """`compute` finds the variables that the step reaches. That can be slow, so few rounds are checked."""
+    calls = itertools.count(1)
+    reported: set[str] = set()
+
+    def check() -> None:
+        after = compute()
+        for variable in after.changes_since(before):
+            advice = (
+                "A replacement or a resume skips a finished scope or round, and would miss that change; return the "
+                "value in the result or the state instead"
+            )
+            if variable not in after.unstable:
+                ignore = f'If it affects no result, pass ignore=["{variable}"]'
+                raise TypeError(f"`{name}` has changed `{variable}`. {advice}. {ignore}")
+            if variable not in reported:
+                reported.add(variable)
+                _process.report(f"standin: `{name}` may have changed `{variable}`, unless it only reads it. {advice}")
+
+    def checked(number: int, state: bytes) -> object:
+        outcome = step(number, state)
+        if next(calls).bit_count() == 1 or isinstance(outcome, Break):
+            check()
+        return outcome
+
+    return checked
 
 
 def write_value(file: BinaryIO, value: object, definitions: _values.Definitions) -> str:
@@ -103,7 +133,7 @@ class OpenSteps:
         """Returns the step's exception. It is void if other processes have completed the step and deleted its data."""
         failure: BaseException | None = None
         end: object
-        with anonymous_file() as file:
+        with anonymous_file() as file, _reads.watching(True, has_directories=True) as opened:
             self._numbers.append(frame.number)
             try:
                 outcome: Any = step(int.from_bytes(frame.body[:_ROUND_BYTES], "little"), frame.body[_ROUND_BYTES:])
@@ -113,5 +143,5 @@ class OpenSteps:
                 failure, end = error, "raise"
             finally:
                 self._numbers.pop()
-            peer.request({"end_step": end}, file, frame.number).drop()
+            peer.request({"end_step": [end, [list(name) for name in opened.inputs()]]}, file, frame.number).drop()
         return failure

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Iterable
 from typing import Any, BinaryIO, TypeVar, overload
 
-from . import _frames, _process, _values
+from . import _frames, _process, _reads, _values
 from ._errors import Cancelled, JobError, Permanent
 from ._files import file_names
 from ._handles import Stored, locations, pickled_handles, to_fetch
@@ -78,6 +78,11 @@ class Attempt:
         """Makes the result depend on the files that an input names."""
         if self._watches_files and (names := file_names(value)):
             _frames.write(self.output, _frames.FILES, b"".join(name + b"\0" for name in names))
+
+    def report_opened_files(self) -> None:
+        """Makes the next progress or result depend on the files that the task has read."""
+        if _reads.current and (names := _reads.current.inputs()):
+            _frames.write(self.output, _frames.OPENED, b"".join(name + b"\0" for name in names))
 
     def ask(self, request: _frames.Frame, answers: int) -> list[_frames.Frame]:
         try:
@@ -163,6 +168,7 @@ def save(progress: object, *, force: bool = False) -> None:
                 "has succeeded; save the value itself"
             )
         attempt.progress = data
+        attempt.report_opened_files()
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.schedule_next_save(started)
     if must_stop:

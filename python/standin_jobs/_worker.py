@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Callable
 from typing import Any, BinaryIO
 
-from . import _caches, _failures, _frames, _logging, _process, _task
+from . import _caches, _failures, _frames, _logging, _process, _reads, _task
 from ._errors import Permanent
 from ._forks import STOP_SIGNALS, on_fork
 from ._leaks import LeakWatch, has_left_work, is_ordinary
@@ -131,8 +131,10 @@ class _Stage:
             os.chdir(self.reader.environment.directory)
             if self._function is None:
                 self._function = self._load()
-            result = self._function(self._load_input(index, attempt))
-            _files.flush()
+            with _reads.watching(self.reader.environment.is_declared):
+                result = self._function(self._load_input(index, attempt))
+                _files.flush()
+                attempt.report_opened_files()
             answer = _frames.RESULT, _task.encode(result, self._definitions, "result")
         except BaseException as error:
             answer = self._describe_failure(error)

@@ -1,5 +1,6 @@
 """Stored values, scopes and loops, and the cost of large results and progress."""
 
+import functools
 import signal
 
 import pytest
@@ -98,7 +99,7 @@ def test_each_misuse_of_a_handle_or_scope_is_explained(site: Site) -> None:
         foreign = job.once(lambda: standin.store("first"), name="value")
     with standin.start() as job:
         handle = job.once(lambda: standin.store("other"), name="value")
-        job.scope(escape)
+        job.scope(escape, ignore=["streams"])
         for text, *call in [
             ("only a task can store", standin.store, 1),
             ("call `job.fetch`", standin.fetch, handle),
@@ -144,19 +145,116 @@ REUSED = """
 
 
 def test_a_later_run_reuses_a_scope_unless_what_it_reaches_has_changed(site: Site) -> None:
-    def run(code: str, status: int, *errors: str) -> tuple[str, str]:
-        (site.root / "runs").write_text("")
-        return site.run(code).exits(status, *errors), " ".join(sorted(site.lines("runs")))
-
+    run = functools.partial(rerun, site)
     (site.root / "a").write_text("1")
     (site.root / "b").write_text("2")
     assert run(REUSED, 70, "AssertionError") == ("", "a b scale scope")
     (site.root / "fixed").mkdir()
     assert run(REUSED, 3) == ("[6]\n", "add scale scope")
+    assert run(REUSED.replace("sum(", "max("), 3) == ("[4]\n", "add")
     (site.root / "a").write_text("10")
-    assert run(REUSED.replace("sum(", "max("), 3, "a has changed", "STANDIN_REDO=prepare") == ("[4]\n", "add")
+    assert run(REUSED, 3, "because a has changed") == ("[24]\n", "a add b scale scale scope")
     edited = REUSED.replace("FACTOR = 2", "FACTOR = 3")
     assert run(edited, 3, "Scale.FACTOR has changed") == ("[36]\n", "a add b scale scale scope")
+
+
+def rerun(site: Site, code: str, status: int, *errors: str) -> tuple[str, str]:
+    (site.root / "runs").write_text("")
+    return site.run(code).exits(status, *errors), " ".join(sorted(site.lines("runs")))
+
+
+def test_a_scope_depends_on_what_its_own_function_reads_and_lists(site: Site) -> None:
+    code = """
+        import glob
+        def total(scale):
+            log("runs", "scope")
+            names = glob.glob("*.in") + [f"in/{name}" for name in os.listdir("in")]
+            numbers = sorted(int(open(name).read()) for name in names)
+            return sum(job.map(abs, numbers)) * int(open(scale).read())
+        with standin.Job() as job:
+            print(job.scope(total, "scale"))
+            sys.exit(3)
+    """
+    (site.root / "in").mkdir()
+    (site.root / "in/a").write_text("1")
+    (site.root / "scale").write_text("1")
+    assert [rerun(site, code, 3) for _ in range(2)] == [("1\n", "scope"), ("1\n", "")]
+    for name, text, changed, total in [
+        ("scale", "10", "scale", 10),
+        ("in/a", "2", "in/a", 20),
+        ("in/b", "3", "in", 50),
+        ("c.in", "1", "*.in", 60),
+    ]:
+        (site.root / name).write_text(text)
+        assert rerun(site, code, 3, f"because {changed} has changed") == (f"{total}\n", "scope")
+    (site.root / "c.out").write_text("")
+    assert rerun(site, code, 3) == ("60\n", "")
+
+
+def test_an_unfinished_scope_keeps_its_tasks_after_an_edit_and_its_result_belongs_to_the_new_arguments(
+    site: Site,
+) -> None:
+    code = """
+        def invert(n):
+            log("runs", n)
+            return 6 // n
+        def total(numbers):
+            outcomes = dict(job.results(invert, numbers, attempts=1))
+            return sum(outcomes.values())
+        with standin.Job() as job:
+            print(job.scope(total, [1, 2, 0]))
+            sys.exit(3)
+    """
+    assert rerun(site, code, 1, "TypeError") == ("", "0 1 2")
+    assert rerun(site, code.replace("2, 0", "2, 3"), 3) == ("11\n", "3")
+    assert rerun(site, code, 1, "TypeError") == ("", "0 1 2")
+    skipping = code.replace("outcomes.values()", "it for it in outcomes.values() if type(it) is int")
+    assert rerun(site, skipping, 3) == ("9\n", "0")
+    assert rerun(site, skipping, 3, "a task has failed in a finished scope", "STANDIN_REDO=total") == ("9\n", "")
+
+
+@ENTRIES
+def test_a_step_must_not_change_a_variable_unless_that_is_ignored(site: Site, entry: str) -> None:
+    code = f"""
+        import random
+        numbers, history = random.Random(1), []
+        def step(round, total):
+            history.append(total)
+            return total + numbers.randrange(1, 2) if round < 3 else standin.Break(total)
+        with standin.{entry}() as job:
+            print(job.iterate(step, 0, ignore=["history"]))
+    """
+    site.run(code).exits(1, "`step` has changed `numbers`")
+    assert site.run(code.replace("numbers.randrange(1, 2)", "1")).exits(0) == "3\n"
+    cached = code.replace("random.Random(1)", "__import__('collections').defaultdict(int)").replace(
+        "numbers.randrange(1, 2)", "numbers[round]"
+    )
+    assert site.run(cached).exits(0, "`step` may have changed `numbers`") == "0\n"
+
+
+def test_a_loop_starts_again_after_a_change_of_its_input_but_not_of_a_file_that_it_writes(site: Site) -> None:
+    code = """
+        def step(round, total):
+            log("runs", round)
+            open("model", "w").write(str(round))
+            if round == 3 and not os.path.isdir("fixed"):
+                sys.exit(3)
+            total += sum(job.map(lambda name: int(open(name).read()), ["a", "model"]))
+            return total if round < 3 else standin.Break(total)
+        with standin.Job() as job:
+            print(job.iterate(step, 0))
+            sys.exit(4)
+    """
+    run = functools.partial(rerun, site, code)
+    (site.root / "a").write_text("1")
+    assert run(3) == ("", "0 1 2 3")
+    assert run(3, "model has changed") == ("", "3")
+    (site.root / "a").write_text("10")
+    (site.root / "fixed").mkdir()
+    assert run(4, "because a has changed") == ("46\n", "0 1 2 3")
+    assert run(4) == ("46\n", "")
+    (site.root / "a").write_text("20")
+    assert run(4, "because a has changed") == ("86\n", "0 1 2 3")
 
 
 @ENTRIES

@@ -270,24 +270,56 @@ def test_the_work_is_kept_unless_the_script_ends_successfully(site: Site, end: s
     assert bool(kept_jobs(site)) == bool(status)
 
 
+def test_a_task_depends_on_the_files_that_it_opens_but_not_on_its_output_or_on_hidden_files(site: Site) -> None:
+    (site.root / "data").mkdir()
+    for name in ("0.txt", "1.txt", "2.txt", ".token"):
+        (site.root / "data" / name).write_text("1")
+    site.write("""
+        import pathlib
+        def load(n):
+            log("runs", n)
+            open(os.path.join("data", ".token")).close()
+            pathlib.Path(f"out-{n}").write_text("0")
+            number = standin.restore(None) or int(pathlib.Path("data", f"{n}.txt").read_text())
+            standin.save(number, force=True)
+            assert n < 2 or os.path.isdir("fixed")
+            return number + int(open(f"out-{n}").read())
+        with standin.Job() as job:
+            print(job.map(load, range(3), attempts=1, concurrency=1))
+        sys.exit(3)
+        """)
+
+    def run(status: int, *changed: str) -> tuple[str, list[str]]:
+        for name in changed:
+            (site.root / name).write_text("20")
+        (site.root / "runs").write_text("")
+        return site.python().exits(status), sorted(site.lines("runs"))
+
+    assert run(70) == ("", ["0", "1", "2"])
+    (site.root / "fixed").mkdir()
+    assert run(3, "data/.token", "out-0") == ("[1, 1, 1]\n", ["2"])
+    assert run(3, "data/1.txt", "data/2.txt") == ("[1, 20, 20]\n", ["1", "2"])
+
+
 def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_error_keeps_the_work(site: Site) -> None:
     for name in range(203):
         (site.root / str(name)).write_text("1")
     site.write("""
-        import dataclasses, pathlib
+        import dataclasses, pathlib, subprocess
         Row = dataclasses.make_dataclass("Row", ["path"])
         NAMES = [str(n) for n in range(100, 200)]
         def total(names): return sum(int(open(name).read()) for name in names)
         with standin.Job() as job:
             print(job.map(lambda row: total([row.path]), [Row(pathlib.Path("200"))]), job.map(total, [["0"] + NAMES]))
             print(job.map(lambda at: total([NAMES[at]]), [99]), job.once(lambda: int(open("201").read())))
+            print(job.once(lambda: int(subprocess.check_output(["cat", "202"])), name="cat"))
         sys.exit("a later error")
         """)
-    assert site.python().exits(1, "is kept in") == "[1] [101]\n[1] 1\n"
-    for name in (199, 200, 201):
+    assert site.python().exits(1, "is kept in") == "[1] [101]\n[1] 1\n1\n"
+    for name in (199, 200, 201, 202):
         (site.root / str(name)).write_text("2")
-    printed = site.python().exits(1, "199 has changed", "200 has changed", "201 has changed, but the tasks")
-    assert printed == "[2] [102]\n[2] 1\n"
+    printed = site.python().exits(1, "199 has changed", "200 has changed", "202 has changed, but the tasks")
+    assert printed == "[2] [102]\n[2] 2\n1\n"
     (site.root / "198").write_text("2")
     script = site.root / "job.py"
     script.write_text(script.read_text().replace("[99])", "[99], ignore=['NAMES'])"))

@@ -5,7 +5,7 @@
 //!
 //! Repeating a task repeats its side effects, so only a changed input causes that. Any weaker sign causes a notice.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -41,6 +41,11 @@ pub struct FileStamp {
 }
 
 impl FileStamp {
+    /// For a scope or round that has handled the failure of a task.
+    pub fn of_failed_task() -> Self {
+        Self { name: ByteBuf::new(), role: FileRole::Possible, taken: now(), state: StampedState::FailedTask }
+    }
+
     /// The name of a file that all tasks have.
     pub fn shared_name(&self) -> Option<&Path> {
         (self.role >= FileRole::Shared).then(|| self.path())
@@ -48,6 +53,28 @@ impl FileStamp {
 
     pub fn path(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.name))
+    }
+
+    /// Combines this stamp with an earlier one of the same scope or loop. If the file has changed between them, the
+    /// program writes it, so a later change is only a doubt.
+    pub fn following(mut self, earlier: &Self) -> Self {
+        let content = |state: &StampedState| match *state {
+            StampedState::Input { size, digest, was_rewritten: false, .. } => Some((size, digest)),
+            _ => None,
+        };
+        let is_same = content(&self.state) == content(&earlier.state);
+        if matches!(self.state, StampedState::Listing(_)) {
+            // A loop that lists a changing directory usually writes to it.
+            self.role = if self.state == earlier.state { earlier.role } else { FileRole::Possible };
+            return self;
+        }
+        self.role = self.role.min(earlier.role);
+        if let StampedState::Input { was_rewritten, .. } = &mut self.state
+            && (*was_rewritten || !is_same)
+        {
+            (self.role, *was_rewritten) = (FileRole::Possible, true);
+        }
+        self
     }
 }
 
@@ -66,6 +93,10 @@ enum StampedState {
     Output(ByteArray<16>),
     /// The same, but the file existed before, so it may instead be an input that was edited meanwhile.
     Rewritten(ByteArray<16>),
+    /// A directory that a scope has listed, with a digest of the names in it.
+    Listing(ByteArray<16>),
+    /// No file, but another reason to doubt the result of a scope or round.
+    FailedTask,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -99,6 +130,30 @@ fn short_digest(bytes: &[u8]) -> ByteArray<16> {
 fn location_of(path: &Path) -> ByteArray<16> {
     let path = std::path::absolute(path).unwrap_or_default();
     short_digest(&[host_name().as_bytes(), b"\n", path.as_os_str().as_bytes()].concat())
+}
+
+/// Whether a name fits a pattern whose only special character is `*`.
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    let pieces = Vec::from_iter(pattern.split(|byte| *byte == b'*'));
+    let [first, middle @ .., last] = &pieces[..] else { return pattern == name };
+    let rest = name.strip_prefix(*first).and_then(|rest| rest.strip_suffix(*last));
+    let after = |rest: &'_ [u8], piece: &[u8]| (0..=rest.len()).find(|at| rest[*at..].starts_with(piece));
+    let mut pieces = middle.iter();
+    rest.and_then(|rest| {
+        pieces.try_fold(rest, |rest, piece| Some(&rest[after(rest, piece)? + piece.len()..]))
+    })
+    .is_some()
+}
+
+/// Takes a directory, or a pattern in one. Hidden names and Python's caches come and go, so they are omitted.
+fn listing_digest(path: &Path) -> Option<ByteArray<16>> {
+    let pattern = path.file_name().map(OsStr::as_bytes).filter(|name| name.contains(&b'*'));
+    let dir = if pattern.is_some() { path.parent()? } else { path };
+    let names = fs::read_dir(dir).ok()?.flatten().map(|entry| entry.file_name().into_encoded_bytes());
+    let is_listed = |name: &Vec<u8>| {
+        !name.starts_with(b".") && name != b"__pycache__" && pattern.is_none_or(|it| matches(it, name))
+    };
+    Some(short_digest(&Vec::from_iter(BTreeSet::from_iter(names.filter(is_listed))).join(&0)))
 }
 
 /// The content of a file, or both ends of a large one.
@@ -146,6 +201,9 @@ impl FileStamper {
     /// A missing input is no change, because only some machines may have it.
     fn has_changed(&self, stamp: &FileStamp) -> bool {
         let path = self.directory.join(stamp.path());
+        if let StampedState::Listing(digest) = stamp.state {
+            return listing_digest(&path).is_some_and(|own| own != digest);
+        }
         let Some(version) = FileVersion::of(&path) else {
             let (StampedState::Output(location) | StampedState::Rewritten(location)) = stamp.state else {
                 return false;
@@ -162,7 +220,7 @@ impl FileStamper {
                     || ((is_touched || has_other_time) && has_other_sample())
             }
             StampedState::Deleted => is_touched,
-            StampedState::Output(_) | StampedState::Rewritten(_) => false,
+            _ => false,
         }
     }
 
@@ -181,9 +239,13 @@ impl FileStamper {
                 (false, StampedState::Input { was_rewritten: true, .. } | StampedState::Rewritten(_)) => {
                     "changed while its task ran, which is not repeated because it may have done that itself"
                 }
+                (false, StampedState::FailedTask) => {
+                    "has failed in a finished scope or round, and is not retried"
+                }
                 (false, _) => continue,
             };
-            doubts.push((stamp.path(), doubt));
+            let is_file = stamp.state != StampedState::FailedTask;
+            doubts.push((if is_file { stamp.path() } else { "a task".as_ref() }, doubt));
         }
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, doubt) in doubts {
@@ -200,7 +262,12 @@ impl FileStamper {
     }
 
     pub fn for_attempt(&self) -> TaskFiles<'_> {
-        TaskFiles { stamper: self, files: BTreeMap::new() }
+        TaskFiles { stamper: self, files: BTreeMap::new(), lists_directories: false }
+    }
+
+    /// For the function of a scope or loop, which also depends on the names in the directories that it lists.
+    pub fn for_step(&self) -> TaskFiles<'_> {
+        TaskFiles { lists_directories: true, ..self.for_attempt() }
     }
 }
 
@@ -215,6 +282,8 @@ pub enum FileRole {
     Shared,
     /// The code has this text, which may also be the name of a log.
     Possible,
+    /// The user has said that it affects no result. It gets no stamp.
+    Ignored,
 }
 
 /// The files of one attempt.
@@ -222,6 +291,7 @@ pub struct TaskFiles<'a> {
     stamper: &'a FileStamper,
     /// Each with its version at the start of the attempt.
     files: BTreeMap<PathBuf, (FileRole, Option<FileVersion>)>,
+    lists_directories: bool,
 }
 
 impl TaskFiles<'_> {
@@ -231,10 +301,31 @@ impl TaskFiles<'_> {
         *known = role.min(*known);
     }
 
+    /// For a file that has been read. It may be known already, also under another spelling of its name.
+    pub fn add_opened(&mut self, name: &Path) {
+        let spellings = [name.to_owned(), self.stamper.directory.join(name), Path::new(".").join(name)];
+        match spellings.iter().find(|it| self.files.contains_key(*it)) {
+            Some(known) if self.files[known].0 == FileRole::Ignored => {}
+            Some(known) => self.add(known, FileRole::Shared),
+            None => self.add(name, FileRole::Derived),
+        }
+    }
+
     /// Progress gets no stamp of a file that the task is writing.
     pub fn stamps(&self, has_finished: bool) -> Vec<FileStamp> {
         let stamp = |(name, (role, first)): (&PathBuf, &(FileRole, Option<FileVersion>))| {
             let (path, taken) = (self.stamper.directory.join(name), now());
+            let name = ByteBuf::from(name.as_os_str().as_bytes());
+            if self.lists_directories && (path.is_dir() || (first.is_none() && name.contains(&b'*'))) {
+                // Scripts write logs and results into their working directory.
+                let role = if name == b"." { FileRole::Possible } else { *role };
+                return Some(FileStamp {
+                    name,
+                    role,
+                    taken,
+                    state: StampedState::Listing(listing_digest(&path)?),
+                });
+            }
             let last = FileVersion::of(&path);
             let was_rewritten = last != *first;
             if was_rewritten && (!has_finished || *role == FileRole::Possible) {
@@ -251,9 +342,9 @@ impl TaskFiles<'_> {
                     StampedState::Input { size, modified, digest, was_rewritten }
                 }
             };
-            Some(FileStamp { name: name.as_os_str().as_bytes().to_vec().into(), role: *role, taken, state })
+            Some(FileStamp { name, role: *role, taken, state })
         };
-        self.files.iter().filter_map(stamp).collect()
+        self.files.iter().filter(|(_, (role, _))| *role != FileRole::Ignored).filter_map(stamp).collect()
     }
 }
 

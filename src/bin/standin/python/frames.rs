@@ -31,6 +31,8 @@ pub const TASK: u8 = b'T';
 pub const PROGRESS: u8 = b'P';
 /// From a worker: the names of the files in the task's input, each followed by a null byte.
 pub const FILES: u8 = b'N';
+/// From a worker: the same, for the files that the task has opened only to read them.
+pub const OPENED: u8 = b'O';
 /// From a worker: the bits of the fraction that is done, in place of the number.
 pub const FRACTION: u8 = b'%';
 /// From a worker: an error that no retry can correct.

@@ -26,7 +26,7 @@ use super::pool::{WorkerPool, WorkerSetup};
 use super::scopes::{OpenSteps, ScriptScope, StepOutcome, StepStart, UsedFiles};
 use super::workers::StageInUse;
 use super::{advice, frames, stamped};
-use crate::file_stamps::{FileRole, FileStamper};
+use crate::file_stamps::{FileRole, FileStamp, FileStamper, TaskFiles};
 use crate::machine::GPU;
 use crate::quantities;
 use crate::screen::size;
@@ -37,7 +37,8 @@ use crate::screen::size;
 enum ScriptCall {
     Stage(Box<StageCall>),
     Scope(Box<ScopeCall>),
-    EndStep(StepEnd),
+    /// With the files and directories that the function has read.
+    EndStep(StepEnd, Vec<Vec<u8>>),
     Fetch(String),
     Release(String),
     Finish,
@@ -98,9 +99,19 @@ struct ComputationCall {
     directory: Vec<u8>,
     files: Vec<Vec<u8>>,
     possible_files: Vec<Vec<u8>>,
+    ignored_files: Vec<Vec<u8>>,
 }
 
 impl ComputationCall {
+    fn mentioned_files(&self) -> BTreeMap<PathBuf, FileRole> {
+        let roles = [
+            (&self.possible_files, FileRole::Possible),
+            (&self.ignored_files, FileRole::Ignored),
+            (&self.files, FileRole::Shared),
+        ];
+        roles.iter().flat_map(|(names, role)| names.iter().map(|name| (path(name.clone()), *role))).collect()
+    }
+
     fn parameters(&self) -> Parameters {
         let mut all = Parameters::new().require_same_code().advice_to_ignore("pass ignore=[\"{}\"]");
         all = self.ignored.iter().fold(all, |all, name| all.ignore(name));
@@ -181,8 +192,9 @@ impl ScriptRequest {
     }
 
     /// Returns nothing unless this request ends its step. Such a request gets no answer.
-    pub fn take_step_outcome(&mut self) -> Option<StepOutcome> {
-        let Ok(ScriptCall::EndStep(end)) = &self.call else { return None };
+    pub fn take_step_outcome(&mut self, files: &mut TaskFiles<'_>) -> Option<StepOutcome> {
+        let Ok(ScriptCall::EndStep(end, opened)) = &self.call else { return None };
+        opened.iter().for_each(|name| files.add_opened(&path(name.clone())));
         Some(match end {
             StepEnd::Continue(locations) => read_value(&mut self.file, locations).map(ControlFlow::Continue),
             StepEnd::Break(locations) => read_value(&mut self.file, locations).map(ControlFlow::Break),
@@ -241,11 +253,12 @@ fn start(call: ScriptCall, mut file: File, context: &CallContext<'_>) -> Result<
                 name: call.name,
                 parameters: call.bindings.is_none().then(|| call.computation.parameters()),
                 initial: call.initial.map(|locations| read_value(&mut file, &locations)).transpose()?,
+                mentioned: call.computation.mentioned_files(),
                 stamper: FileStamper::in_directory(path(call.computation.directory)),
             };
             StartedCall::Scope(Box::new(scope), call.bindings.and_then(|it| it.start(job)).map(Box::new))
         }
-        ScriptCall::EndStep(_) => return Err(unreadable(io::Error::other("no step is in progress"))),
+        ScriptCall::EndStep(..) => return Err(unreadable(io::Error::other("no step is in progress"))),
         ScriptCall::Fetch(locations) => StartedCall::Fetch(handles::parse(locations.as_bytes())?),
         ScriptCall::Release(locations) => StartedCall::Release(handles::parse(locations.as_bytes())?),
         ScriptCall::Finish => StartedCall::Finish(read_pickle(&mut file)?),
@@ -275,10 +288,7 @@ impl StageCall {
             }
         }
         let parameters = self.computation.parameters();
-        let possible =
-            self.computation.possible_files.into_iter().map(|name| (path(name), FileRole::Possible));
-        let named = self.computation.files.into_iter().map(|name| (path(name), FileRole::Shared));
-        let (files, directory) = (possible.chain(named).collect(), path(self.computation.directory));
+        let (files, directory) = (self.computation.mentioned_files(), path(self.computation.directory));
         let open = StageInUse::open(context.pool, self.name.clone(), self.setup, file, directory, files);
         let (runner, checker) = (open.runner(), open.runner());
         let mut stage = job.run(&self.name, self.keys, move |_, task| runner.run(task)).needs(GPU, self.gpus);
@@ -321,6 +331,7 @@ impl AnswerWriter<'_> {
                 self.write(frames::RESULT, index, pickle).await
             }
             Err(ref error @ JobError::Task { index, ref why }) => {
+                self.files.inspect(|files| files.add(vec![FileStamp::of_failed_task()]));
                 let detail = self.context.job.failure_detail(error).unwrap_or_default();
                 self.write(
                     frames::FAILURE,

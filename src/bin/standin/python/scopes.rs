@@ -5,9 +5,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -18,8 +18,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use super::handles::PythonValue;
 use super::requests::{CallContext, ScriptRequest};
 use super::{advice, stamped};
-use crate::file_stamps::{FileStamp, FileStamper};
-use crate::screen::plain;
+use crate::file_stamps::{FileRole, FileStamp, FileStamper};
 
 /// A step empties its inbox whenever it is polled, which alternates with the deliveries. So this is never reached.
 const INBOX_REQUESTS: usize = 1024;
@@ -49,13 +48,20 @@ impl OpenSteps {
     }
 }
 
-/// The newest stamp of each file that the tasks of a scope or loop have used.
+/// The newest stamp of each file that a scope or loop, or any of its tasks, has used.
 #[derive(Default)]
 pub struct UsedFiles(RefCell<BTreeMap<PathBuf, FileStamp>>);
 
 impl UsedFiles {
     pub fn add(&self, stamps: Vec<FileStamp>) {
-        self.0.borrow_mut().extend(stamps.into_iter().map(|stamp| (stamp.path().to_owned(), stamp)));
+        let mut files = self.0.borrow_mut();
+        for stamp in stamps {
+            let stamp = match files.get(stamp.path()) {
+                Some(earlier) => stamp.following(earlier),
+                None => stamp,
+            };
+            files.insert(stamp.path().to_owned(), stamp);
+        }
     }
 
     fn attach_to(&self, value: PythonValue) -> PythonValue {
@@ -79,80 +85,69 @@ pub struct ScriptScope {
     pub parameters: Option<Parameters>,
     /// Only a loop has a state.
     pub initial: Option<PythonValue>,
+    /// The files that the function's variables and its code name.
+    pub mentioned: BTreeMap<PathBuf, FileRole>,
     pub stamper: FileStamper,
 }
 
 impl ScriptScope {
     /// Returns the pickle of the result, with its stamps.
     pub async fn run(
-        mut self,
+        self,
         context: &CallContext<'_>,
         starts: Sender<StepStart>,
     ) -> Result<ByteBuf, JobError> {
-        let job = self.parameters.take().map(|parameters| context.job.with_parameters(parameters));
-        let (job, initial) = (job.as_ref().unwrap_or(context.job), self.initial.take());
-        let steps = StepRunner { scope: &self, context, starts, has_stepped: Cell::new(false) };
+        let Self { name, parameters, initial, mentioned, stamper } = self;
+        let (stamper, redo) = (Arc::new(stamper), advice::redo_option(&name));
+        let steps = StepRunner { context, starts, mentioned, stamper: stamper.clone() };
+        // The data of the tasks that have used a changed file is gone, so the whole scope runs again.
+        let check = move |it: &PythonValue| stamper.check(&stamped::split(&it.pickle).1, &|| redo.clone());
+        let job =
+            parameters.map(|it| context.job.with_parameters(it.continue_unfinished_scope()).reuse_if(check));
+        let job = job.as_ref().unwrap_or(context.job);
         let result = match initial {
-            Some(initial) => {
-                job.iterate(&self.name, initial, |round, it| steps.run(round, it.pickle)).await?
-            }
+            Some(initial) => job.iterate(&name, initial, |round, it| steps.run(round, it.pickle)).await?,
             None => {
                 let body = || async {
                     let (ControlFlow::Break(result) | ControlFlow::Continue(result)) =
                         steps.run(0, ByteBuf::new()).await?;
                     Ok(result)
                 };
-                job.scope(&self.name, body).await?
+                job.scope(&name, body).await?
             }
         };
-        if !steps.has_stepped.get() {
-            self.report_changed_files(&stamped::split(&result.pickle).1);
-        }
         Ok(result.pickle)
-    }
-
-    /// The data of the tasks that have used such a file is gone, so only the whole scope could run again.
-    fn report_changed_files(&self, stamps: &[FileStamp]) {
-        let redo = || advice::redo_option(&self.name);
-        if let Err(why) = self.stamper.check(stamps, &redo) {
-            let text = format!(
-                "{why}, but the finished work of {} is not repeated; if that is wrong, run again with {}",
-                self.name,
-                redo()
-            );
-            drop(writeln!(io::stderr(), "standin: {}", plain(&text)));
-        }
     }
 }
 
 struct StepRunner<'a> {
-    scope: &'a ScriptScope,
     context: &'a CallContext<'a>,
     /// A step may be dropped at any time, so it must not write to the scope's socket itself.
     starts: Sender<StepStart>,
-    has_stepped: Cell<bool>,
+    mentioned: BTreeMap<PathBuf, FileRole>,
+    stamper: Arc<FileStamper>,
 }
 
 impl StepRunner<'_> {
     async fn run(&self, round: u64, state: ByteBuf) -> StepOutcome {
         let ((pickle, stamps), files) = (stamped::split(&state), UsedFiles::default());
-        if !self.has_stepped.replace(true) {
-            self.scope.report_changed_files(&stamps);
-        }
         files.add(stamps);
+        let mut own = self.stamper.for_step();
+        self.mentioned.iter().for_each(|(name, role)| own.add(name, *role));
         let (number, mut requests) = self.context.steps.open();
         drop(self.starts.send(StepStart { number, body: [&round.to_le_bytes(), pickle].concat() }).await);
         drop(state);
         let mut answers = FuturesUnordered::new();
         let flow = loop {
             tokio::select! {
-                Some(mut request) = requests.recv() => match request.take_step_outcome() {
+                Some(mut request) = requests.recv() => match request.take_step_outcome(&mut own) {
                     Some(outcome) => break outcome?,
                     None => answers.push(request.start(self.context, Some(&files))),
                 },
                 Some(()) = answers.next() => {}
             }
         };
+        files.add(own.stamps(true));
         Ok(flow.map_break(|result| files.attach_to(result)).map_continue(|state| files.attach_to(state)))
     }
 }

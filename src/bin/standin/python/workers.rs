@@ -78,7 +78,9 @@ impl PythonStage {
     pub fn check_files(&self, index: usize, stored: &[u8]) -> Result<(), String> {
         let mut stamps = stamped::split(stored).1;
         // The user may have chosen to ignore a variable since.
-        stamps.retain(|stamp| stamp.shared_name().is_none_or(|name| self.mentioned.contains_key(name)));
+        let is_compared =
+            |name: &Path| self.mentioned.get(name).is_some_and(|role| *role != FileRole::Ignored);
+        stamps.retain(|stamp| stamp.shared_name().is_none_or(is_compared));
         // A file that all tasks have casts doubt on the whole stage.
         let is_shared = stamps.iter().any(|stamp| stamp.shared_name().is_some());
         let tasks = || if is_shared { self.name.clone() } else { format!("{}={index}", self.name) };
@@ -116,12 +118,20 @@ struct WorkerAnswer {
     is_retiring: bool,
 }
 
+fn file_names(body: &[u8]) -> impl Iterator<Item = &Path> {
+    body.split(|byte| *byte == 0).map(|name| Path::new(OsStr::from_bytes(name)))
+}
+
 fn converse(
     mut link: SupervisedWorker<'_>,
     progress: ByteBuf,
     mut files: TaskFiles<'_>,
 ) -> Result<WorkerAnswer, TaskError> {
-    let (task, (pickle, _)) = (link.task, stamped::split(&progress));
+    let (task, (pickle, stamps)) = (link.task, stamped::split(&progress));
+    // This attempt may not open the files again on which its progress depends.
+    for stamp in stamps.iter().filter(|stamp| stamp.shared_name().is_none()) {
+        files.add_opened(stamp.path());
+    }
     link.send(frames::TASK, task.index() as u64, pickle)?;
     drop(progress);
     let (mut link, mut is_retiring) = (BufReader::new(link), false);
@@ -135,11 +145,8 @@ fn converse(
         match frame.kind {
             frames::RETIRING => is_retiring = true,
             frames::RESULT => break Ok(stamped::join(frame.body, &files.stamps(true))),
-            frames::FILES => {
-                let names =
-                    frame.body.split(|byte| *byte == 0).map(|name| Path::new(OsStr::from_bytes(name)));
-                names.for_each(|name| files.add(name, FileRole::Input));
-            }
+            frames::FILES => file_names(&frame.body).for_each(|name| files.add(name, FileRole::Input)),
+            frames::OPENED => file_names(&frame.body).for_each(|name| files.add_opened(name)),
             frames::FRACTION => task.report_progress(f64::from_bits(frame.number)),
             frames::PROGRESS => {
                 // The worker limits the rate. If the task should stop, it keeps its grace period.
