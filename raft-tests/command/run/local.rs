@@ -329,7 +329,7 @@ fn a_kept_job_takes_precedence_over_its_savepoints() {
     run("2", "first", "starting 2");
     run("2", "first", "resuming the job in ");
     run("2", "second", "this is a new job");
-    run("1", "first", "needs -n 2");
+    assert!(run("1", "first", "using -n 2").contains("resuming the job in "));
     fs::remove_dir(desk.path("saved/generations")).unwrap();
     run("2", "first", "this is a new job");
     imitate_exit(&desk, "finished", 0);

@@ -84,6 +84,13 @@ enum Subcommands {
     MapHost(map::MapHostArguments),
     #[command(hide = true)]
     MapRecords(map::records::RecordsArguments),
+    /// Precedes the deletion of a job on a host.
+    #[command(hide = true)]
+    MapKeep {
+        data_dir: std::path::PathBuf,
+        #[arg(long)]
+        delivered: bool,
+    },
     #[command(hide = true)]
     PythonPeer(python::PythonArguments),
     /// List or delete the jobs that have data on this machine.
@@ -236,6 +243,12 @@ fn run(command: Subcommands) -> Result<ExitCode, String> {
         Subcommands::Map(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapHost(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::MapRecords(arguments) => return arguments.run().map(ExitCode::from),
+        Subcommands::MapKeep { data_dir, delivered } => {
+            for notice in map::keep_only_copies(&data_dir, delivered).map_err(|e| e.to_string())? {
+                screen::write(&(screen::plain(&notice) + "\n"))?;
+            }
+            Ok(Finding::Fine)
+        }
         Subcommands::PythonPeer(arguments) => return arguments.run().map(ExitCode::from),
         Subcommands::Token(command) => {
             screen::write(&(token::run(command)? + "\n"))?;

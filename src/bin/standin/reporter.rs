@@ -76,7 +76,9 @@ pub fn with_host_names(text: &str, hosts: &BTreeMap<String, String>) -> String {
 
 /// An error on one short line. That of a traceback is its last one.
 pub fn short_cause(why: &str) -> String {
-    let lines = Vec::from_iter(why.split(LINE_SEPARATOR).flat_map(|it| it.split("\\n")).map(str::trim));
+    // Python marks its line breaks, so an escape in its text is part of a quoted value.
+    let separator = if why.contains(LINE_SEPARATOR) { LINE_SEPARATOR } else { "\\n" };
+    let lines = Vec::from_iter(why.split(separator).map(str::trim));
     let is_traceback = why.starts_with("Traceback (most recent call last)");
     let cause = Vec::from_iter(lines[if is_traceback { lines.len() - 1 } else { 0 }..].join(" | ").chars());
     match cause.len() {

@@ -220,6 +220,35 @@ fn needs_sshd_a_map_whose_output_was_not_delivered_sees_a_corrected_file() {
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_moved_input_survives_a_kill_and_the_deletion_of_the_job() {
+    let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
+    let script = r#"mv "$1" "$TASK_OUT"; touch "$GATES/waits"; sleep 600"#;
+    let options = format!("--each x={} --output o", lab.desk.path("only").display());
+    lab.desk.write("only", "copy");
+    let first = lab.map(&options, &["--shell", script]);
+    lab.desk.wait_for_files(&["waits"]);
+    first.kill();
+    let deletion = lab.map(&format!("{options} --stop --discard"), &["--shell", script]);
+    let output = deletion.exits(0, &["moved or deleted an input"]);
+    let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
+    assert_eq!(fs::read_to_string(format!("{place}/out/only")).unwrap(), "copy");
+
+    fs::rename(format!("{place}/out/only"), lab.desk.path("only")).unwrap();
+    fs::create_dir_all(lab.desk.path("o/only/obstacle")).unwrap();
+    let moves = |more: &str| lab.map(&format!("{options}{more}"), &["mv", "{}", "{out}/"]);
+    moves("").exits(1, &["cannot write"]);
+    let output = moves(" --stop --discard").exits(0, &["moved or deleted an input"]);
+    let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
+
+    fs::rename(format!("{place}/out/only"), lab.desk.path("only")).unwrap();
+    fs::remove_dir_all(lab.desk.path("o")).unwrap();
+    moves("").exits_with(0);
+    let copies = Command::new("find").arg(lab.desk.path("")).args(["-type", "f", "-name", "only"]).output();
+    assert_eq!(crate::text(&copies.unwrap().stdout).trim(), lab.desk.path("o/only").to_str().unwrap());
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_large_output_waits_for_its_launcher_and_survives_the_host_that_has_written_it() {
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
     let script = format!(

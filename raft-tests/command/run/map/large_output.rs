@@ -94,17 +94,66 @@ fn a_moved_input_survives_a_kill_after_its_command() {
 
 #[test]
 fn a_moved_input_survives_a_kill_during_its_command_and_the_deletion_of_the_job() {
+    for deletion in ["", "--discard", "jobs delete"] {
+        let desk = Desk::new();
+        desk.write("only", "copy");
+        let script = r#"[ -e "$1" ] || exit 0; mv "$1" "$TASK_OUT"; touch waits; sleep 600"#;
+        let start = |options: &str| desk.map_shell(&format!("--each x=only --output o {options}"), script);
+        let first = start("");
+        desk.wait_for_files(&["waits"]);
+        first.kill();
+        desk.assert_tidy();
+        let next = match deletion {
+            "jobs delete" => desk.standin("jobs delete --unfinished --older-than 0s"),
+            option => start(option),
+        };
+        let output = next.exits(0, &["moved or deleted an input"]);
+        let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
+        assert_eq!(fs::read_to_string(Path::new(place).join("out/only")).unwrap(), "copy");
+    }
+}
+
+#[test]
+fn a_moved_input_survives_if_its_result_is_dropped_before_the_delivery() {
+    for deletion in ["--resume", "--discard"] {
+        let desk = Desk::new();
+        desk.write("only", "copy");
+        desk.write("other", "file");
+        fs::create_dir_all(desk.path("o/only/obstacle")).unwrap();
+        let script = r#"[ "$1" = other ] || [ ! -e "$1" ] || mv "$1" "$TASK_OUT""#;
+        desk.map_shell("--each x=other,only --output o", script).exits(1, &["cannot write"]);
+        let list = if deletion == "--resume" { "other" } else { "other,only" };
+        let second = desk.map_shell(&format!("--each x={list} --output o {deletion}"), script);
+        let output = second.exits(0, &["moved or deleted an input"]);
+        let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
+        assert_eq!(fs::read_to_string(Path::new(place).join("out/only")).unwrap(), "copy");
+    }
+}
+
+#[test]
+fn files_that_a_failed_command_has_moved_survive_although_no_argument_names_them() {
+    for script in [
+        r#"mv in/${TASK_X}_*.txt "$TASK_OUT"; gzip "$TASK_OUT"/*"#,
+        r#"cd in; mv a_1.txt "$TASK_OUT"; gzip "$TASK_OUT"/*"#,
+    ] {
+        let desk = Desk::new();
+        fs::create_dir(desk.path("in")).unwrap();
+        desk.write("in/a_1.txt", "copy");
+        let run = desk.map_shell("--each x=a --attempts 1 --output o", &format!("{script}; exit 3"));
+        let output = run.exits(70, &["moved or deleted an input"]);
+        let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
+        assert_eq!(files_in(&Path::new(place).join("out")).count(), 1, "{script}");
+    }
+}
+
+#[test]
+fn delivered_files_are_not_kept_twice_and_those_of_a_private_directory_stay_private() {
     let desk = Desk::new();
     desk.write("only", "copy");
-    let script = r#"[ -e "$1" ] || exit 0; mv "$1" "$TASK_OUT"; touch waits; sleep 600"#;
-    let start = || desk.map_shell("--each x=only --output o", script);
-    let first = start();
-    desk.wait_for_files(&["waits"]);
-    first.kill();
-    desk.assert_tidy();
-    let output = start().exits(0, &["has moved or deleted an input"]);
-    let place = output.split_once("stay in ").unwrap().1.split_once(';').unwrap().0;
-    assert_eq!(fs::read_to_string(Path::new(place).join("out/only")).unwrap(), "copy");
+    let script = r#"chmod 644 "$1"; mkdir -m 700 "$TASK_OUT/private"; mv "$1" "$TASK_OUT/private""#;
+    desk.map_shell("--each x=only --output o", script).exits_with(0);
+    let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(desk.path("o/private/only")).unwrap());
+    assert_eq!((mode & 0o777, desk.kept_jobs()), (0o600, vec![]));
 }
 
 #[test]
@@ -160,4 +209,21 @@ fn a_checkpoint_is_not_replicated_before_the_interval_has_passed() {
     assert!(desk.starts("a")[1].0 < 10, "{:?}", desk.starts("a"));
     second.kill();
     desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-all: needs unshare"]
+fn needs_unshare_a_job_drops_its_superseded_results_on_a_disk_that_is_below_its_reserve() {
+    let desk = Desk::new();
+    // The reserve is 10 MiB. The second run's task waits until the first run's output has been deleted.
+    let script = r#"mkdir disk && mount -t tmpfs -o size=160m small disk || exit 9
+        free() { df -k --output=avail disk | tail -n 1; }
+        task='if [ -e fixed ]; then until [ $(df -k --output=avail disk | tail -n 1) -gt 20000 ]; do sleep 0.1; done
+            elif [ "$1" = a ]; then head -c 30M /dev/urandom; else exit 1; fi'
+        "$0" map --each x=a,b --attempts 1 --dir disk --shell "$task" >/dev/null
+        fallocate -l "$(($(free) - 10000))KiB" disk/other && touch fixed &&
+            STANDIN_DROP_SUPERSEDED=true exec "$0" map --each x=a,b --attempts 1 --dir disk --redo a --shell "$task""#;
+    let mut command = desk.0.command("unshare");
+    command.args(["--map-root-user", "--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_standin")]);
+    crate::run::Launcher::start(&mut command).exits(0, &["the job has finished"]);
 }

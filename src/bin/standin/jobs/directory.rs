@@ -18,6 +18,7 @@ use walkdir::WalkDir;
 
 use crate::machine::host_name;
 use crate::map;
+use crate::screen::plain;
 
 pub const DESCRIPTION: &str = "standin-job.json";
 pub const OUTCOME: &str = "standin-outcome";
@@ -322,6 +323,9 @@ impl JobDirectory {
     /// Deletes the job's files, and the directories that become empty.
     pub fn delete(&self, locks: JobLocks) -> io::Result<()> {
         for dir in self.data.iter().rev() {
+            map::keep_only_copies(dir, false)?
+                .iter()
+                .for_each(|notice| eprintln!("standin: {}", plain(notice)));
             DATA_FILES.iter().try_for_each(|name| remove(&dir.join(name)))?;
         }
         if self.has_run_files() {

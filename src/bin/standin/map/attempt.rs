@@ -15,15 +15,16 @@ use standin::job::{CommandEvent, Task, TaskError};
 use tokio::time::Instant;
 use walkdir::WalkDir;
 
-use super::attempt_dirs::{self, AttemptDirs, FinishedCommand, OUT_DIR};
+use super::attempt_dirs::{AttemptDirs, FinishedCommand, OUT_DIR};
 use super::captured_stdout::{self, CapturedStdout};
 use super::checkpoint::{self, CheckpointChange, CheckpointWatch, CheckpointWatcher};
 use super::error_log::{self, ErrorLog};
 use super::failed_attempts::{ATTEMPT_BYTES, FailedAttempts};
 use super::identity::{self, CommandCode, TaskInput, TaskSources};
+use super::only_copies::record_inputs;
 use super::plan::{AttemptPaths, CommandPlan};
 use super::result::{AttemptRecord, CommandOutput};
-use super::task_files::{FoundFiles, OutputPacker, PackError, read_up_to};
+use super::task_files::{FoundFiles, NOTICEABLE_FILES, OutputPacker, PackError, read_up_to};
 use crate::access::wall_clock;
 use crate::machine::host_name;
 use crate::run::{Console, HOST_VARIABLE, ScratchDir, remove_tree};
@@ -35,6 +36,8 @@ const SAVE_PAUSE_FACTOR: u32 = 4;
 const RENAME_WITHIN: Duration = Duration::from_secs(60);
 /// A shorter attempt is searched for such a file only at its end.
 const FIRST_SEARCH: Duration = Duration::from_secs(1);
+/// A disk with less free space counts as full.
+const FULL_DISK_BYTES: u64 = 4 << 20;
 
 /// What an attempt has produced so far.
 struct AttemptTrace {
@@ -71,6 +74,7 @@ pub struct AttemptRunner {
 /// Each is printed once.
 struct RunnerWarnings {
     beside_out: Once,
+    full_disk: Once,
     in_place: Once,
     lost_output: Once,
     no_watch: Once,
@@ -89,6 +93,7 @@ impl AttemptRunner {
         error_log::remove_those_of_other_list(data_dir, &plan.digest);
         let warnings = RunnerWarnings {
             beside_out: Once::new(),
+            full_disk: Once::new(),
             in_place: Once::new(),
             lost_output: Once::new(),
             no_watch: Once::new(),
@@ -160,6 +165,7 @@ impl AttemptRunner {
             why.split_once(": ").filter(|_| !log.is_unused()).map_or(&*why, |(cause, _)| cause).into();
         drop(log.append(format!("[attempt {}: {}]\n", task.attempt(), record.status).as_bytes()));
         self.failed.keep(index, task.attempt(), &self.evidence(&dir, index, stdout, record));
+        self.warn_of_full_disk();
         self.dirs.abandon(&dir);
         Err(error.context(self.plan.describe(index)))
     }
@@ -177,6 +183,9 @@ impl AttemptRunner {
             self.dirs.recycle(dir);
         } else {
             self.dirs.record_finished(&dir, &command);
+            if let files @ NOTICEABLE_FILES.. = found.count() {
+                self.console.notify(&format!("storing the {files} files of task {index}"));
+            }
             match self.packer.pack(&mut command.output, stdout.as_deref(), &found, task) {
                 Ok(()) => self.dirs.hold(dir, &command),
                 Err(PackError::Interrupted(error)) => {
@@ -256,7 +265,7 @@ impl AttemptRunner {
         let named = identity::named_files(&self.plan, index, &words, &paths);
         named.iter().for_each(|(name, role)| files.add(name, *role));
         if self.plan.has_output {
-            attempt_dirs::record_inputs(dir, named.iter().map(|(name, _)| name)).map_err(unwritable)?;
+            record_inputs(dir, named.iter().map(|(name, _)| name)).map_err(unwritable)?;
         }
         // An earlier release may have to read the results of its job.
         let has_sources = matches!(input, TaskInput::Values(_));
@@ -370,6 +379,20 @@ impl AttemptRunner {
             });
         };
         self.watcher.watch(dir).inspect_err(warn).ok()
+    }
+
+    /// The command's own error may not say which disk is full.
+    fn warn_of_full_disk(&self) {
+        let disk = rustix::fs::statvfs(&self.data_dir);
+        if disk.is_ok_and(|it| it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < FULL_DISK_BYTES) {
+            self.warnings.full_disk.call_once(|| {
+                self.console.notify(&format!(
+                    "a task has failed while the disk of {} was full. That directory has {{out}}, so free space \
+                     there, or move the job with --dir",
+                    self.data_dir.display()
+                ));
+            });
+        }
     }
 
     fn warn_of_lost_output(&self, index: u32) {

@@ -1,44 +1,37 @@
 //! The directories of the attempts on this machine.
 //!
-//! After `mv {} {out}/`, such a directory has the only copy of a file. It therefore outlasts a killed process:
+//! After `mv {} {out}/`, such a directory has the only copy of a file outside the job, and an edited list or a deletion
+//! can drop the job's. It is therefore deleted only once its files are durable in `--output`. In every other case, it
+//! moves to a place that is never deleted.
 //!
-//! - That of a successful command stays until the job has its result. Until then, the task's next attempt on this
-//!   machine stores its files instead of running the command again.
-//! - Any other is deleted, unless an input of its task has vanished. It then moves to a place that is never deleted.
+//! The directory of any successful command stays until the job has its result. Until then, the task's next attempt on
+//! this machine stores its files instead of running the command again.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
-use walkdir::WalkDir;
 
 use super::WORK_DIR;
+use super::only_copies::{INPUTS_FILE, may_have_only_copy};
 use super::result::CommandOutput;
 use crate::run::{Console, create_private, remove_tree};
 
 /// The name of `{out}` in the directory of an attempt.
 pub const OUT_DIR: &str = "out";
-/// Contains a list of [`NamedInput`].
-const INPUTS_FILE: &str = "inputs";
+/// In [`WORK_DIR`].
+const ATTEMPTS_DIR: &str = "scratch";
+/// The name of the place that is never deleted.
+pub const KEPT_DIR: &str = "kept";
 /// Contains a [`FinishedRecord`].
 const FINISHED_FILE: &str = "finished";
-
-/// A file or directory that the task names, and that existed at the start of the attempt.
-#[derive(Serialize, Deserialize)]
-struct NamedInput {
-    path: ByteBuf,
-    /// The modification time of a directory.
-    entries_changed: Option<SystemTime>,
-}
+/// Exists once the job has the result of this attempt.
+const ACCEPTED_FILE: &str = "accepted";
 
 /// A command that has succeeded.
 #[derive(Serialize, Deserialize)]
@@ -80,43 +73,50 @@ pub struct AttemptDirs {
     held: Mutex<HashMap<u32, HeldDir>>,
 }
 
-fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
+pub fn read_record<T: DeserializeOwned>(path: &Path) -> Option<T> {
     rmp_serde::from_slice(&fs::read(path).ok()?).ok()
 }
 
-fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
+pub fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
     fs::write(path, rmp_serde::to_vec(record).map_err(io::Error::other)?)
 }
 
-/// Must precede the command. `names` are the paths that the task may use.
-pub fn record_inputs<'a>(dir: &Path, names: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> {
-    let input = |name: &PathBuf| {
-        let (found, path) = (name.symlink_metadata().ok()?, std::path::absolute(name).ok()?);
-        let entries_changed = found.modified().ok().filter(|_| found.is_dir());
-        Some(NamedInput { path: ByteBuf::from(path.as_os_str().as_bytes()), entries_changed })
-    };
-    let inputs = Vec::from_iter(names.filter_map(input));
-    if inputs.is_empty() { Ok(()) } else { write_record(&dir.join(INPUTS_FILE), &inputs) }
+fn move_attempt(dir: &Path, kept: &Path) -> io::Result<PathBuf> {
+    let place = kept.join(dir.file_name().unwrap_or_default());
+    create_private(kept).and_then(|()| fs::rename(dir, &place))?;
+    for name in [INPUTS_FILE, FINISHED_FILE, ACCEPTED_FILE] {
+        drop(fs::remove_file(place.join(name)));
+    }
+    Ok(place)
 }
 
-/// Whether the command may have moved an input into its output, or deleted one after it has written that.
-fn may_have_only_copy(dir: &Path) -> bool {
-    let record = dir.join(INPUTS_FILE);
-    let Some(inputs) = read_record::<Vec<NamedInput>>(&record) else { return false };
-    let modified = |path: &Path| path.symlink_metadata().and_then(|found| found.modified()).ok();
-    let is_output = |entry: &walkdir::DirEntry| {
-        entry.depth() != 1 || entry.file_name().as_bytes().starts_with(OUT_DIR.as_bytes())
+fn describe_kept(place: &Path) -> String {
+    let name = place.file_name().unwrap_or_default().to_string_lossy();
+    format!(
+        "an attempt of task {} may have moved or deleted an input, and its files may not have been delivered. They \
+         stay in {}; move them back, or delete them",
+        name.split('-').next().unwrap_or_default(),
+        place.display()
+    )
+}
+
+/// Must precede the deletion of a data directory. Moves what may be the only copies beside it, and returns the notices.
+/// `is_delivered` says that all results of the job are in `--output`.
+pub fn keep_only_copies(data_dir: &Path, is_delivered: bool) -> io::Result<Vec<String>> {
+    let attempts = fs::read_dir(data_dir.join(WORK_DIR).join(ATTEMPTS_DIR)).into_iter().flatten().flatten();
+    let is_needed =
+        |dir: &PathBuf| !(is_delivered && dir.join(ACCEPTED_FILE).exists()) && may_have_only_copy(dir);
+    let dirs = Vec::from_iter(attempts.map(|entry| entry.path()).filter(is_needed));
+    let keep = |dir: &PathBuf| {
+        let place = move_attempt(dir, &data_dir.with_file_name(KEPT_DIR)).map_err(|error| {
+            io::Error::other(format!(
+                "{} may have the only copy of an input ({error}); move it",
+                dir.display()
+            ))
+        })?;
+        Ok(describe_kept(&place))
     };
-    let files = WalkDir::new(dir).into_iter().filter_entry(is_output).flatten();
-    let Some(oldest) = files.filter(|it| !it.file_type().is_dir()).map(|it| modified(it.path())).min() else {
-        return false;
-    };
-    // A file that was moved out of a directory keeps its time.
-    let has_older_file = oldest <= modified(&record);
-    inputs.iter().any(|input| match modified(OsStr::from_bytes(&input.path).as_ref()) {
-        None => true,
-        Some(time) => has_older_file && input.entries_changed.is_some_and(|before| before != time),
-    })
+    dirs.iter().map(keep).collect()
 }
 
 impl AttemptDirs {
@@ -128,7 +128,7 @@ impl AttemptDirs {
         redoes: bool,
         console: Console,
     ) -> io::Result<Self> {
-        let parent = data_dir.join(WORK_DIR).join("scratch");
+        let parent = data_dir.join(WORK_DIR).join(ATTEMPTS_DIR);
         create_private(&parent)?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let (validity, (started, empty, held)) =
@@ -202,22 +202,27 @@ impl AttemptDirs {
         command.map(|command| (dir, command))
     }
 
-    /// `result` is durable, or `None` if the task has failed.
-    pub fn note_outcome(&self, index: u32, result: Option<&CommandOutput>) {
+    /// `result` is durable, or `None` if the task has failed. Returns the directory if it must outlast the delivery.
+    pub fn note_outcome(&self, index: u32, result: Option<&CommandOutput>) -> Option<PathBuf> {
         let Some(result) = result else {
-            let Some(dir) = self.held().get(&index).map(|held| held.path.join(OUT_DIR)) else { return };
-            return self.console.notify(&format!(
+            let dir = self.held().get(&index)?.path.join(OUT_DIR);
+            self.console.notify(&format!(
                 "task {index} has failed, but its command has succeeded on this machine before. To use those files, \
                  take them from {} before the job is deleted",
                 dir.display()
             ));
+            return None;
         };
-        let Some(held) = self.held().remove(&index) else { return };
-        if held.started_ms == result.attempt.as_ref().map(|attempt| attempt.started_ms) {
-            remove_tree(&held.path);
-        } else {
+        let held = self.held().remove(&index)?;
+        if held.started_ms != result.attempt.as_ref().map(|attempt| attempt.started_ms) {
             self.abandon(&held.path);
+        } else if may_have_only_copy(&held.path) {
+            drop(fs::write(held.path.join(ACCEPTED_FILE), ""));
+            return Some(held.path);
+        } else {
+            remove_tree(&held.path);
         }
+        None
     }
 
     /// For a directory whose files will not be delivered.
@@ -225,32 +230,21 @@ impl AttemptDirs {
         if !may_have_only_copy(dir) {
             return remove_tree(dir);
         }
-        let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        self.console.notify(&format!(
-            "an attempt of task {} has no result, but has moved or deleted an input. Its files stay in {}; move them \
-             back, or delete them",
-            name.split('-').next().unwrap_or_default(),
-            self.keep(dir).display()
-        ));
+        self.console.notify(&describe_kept(&self.keep(dir)));
     }
 
     /// Moves the directory to where nothing deletes it, and returns its path.
     pub fn keep(&self, dir: &Path) -> PathBuf {
-        let place = self.kept.join(dir.file_name().unwrap_or_default());
-        if create_private(&self.kept).and_then(|()| fs::rename(dir, &place)).is_err() {
-            return dir.into();
-        }
-        for name in [INPUTS_FILE, FINISHED_FILE] {
-            drop(fs::remove_file(place.join(name)));
-        }
-        place
+        move_attempt(dir, &self.kept).unwrap_or_else(|_| dir.into())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::map::only_copies::record_inputs;
     use crate::map::result::AttemptRecord;
+    use std::time::SystemTime;
 
     fn open(root: &Path, list: &str, redoes: bool) -> AttemptDirs {
         AttemptDirs::open(root, root.join("kept"), list, redoes, Console::start(false).unwrap()).unwrap()
@@ -277,7 +271,7 @@ mod tests {
             let path = |name: &str| root.path().join(name);
             fs::create_dir(path("d")).unwrap();
             fs::write(path("d/a"), "only").unwrap();
-            fs::File::open(path("d")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            fs::File::open(path("d/a")).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
             let dir = start(&open(root.path(), "list", false), path(input));
             fs::write(dir.join("out/partial"), "").unwrap();
             if moves {
@@ -290,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_command_counts_only_for_its_list_and_is_deleted_only_for_its_own_result() {
+    fn a_finished_command_counts_only_for_its_list_and_awaits_the_delivery_only_of_its_own_result() {
         let cases = [("list", false, 7), ("list", false, 8), ("other", false, 7), ("list", true, 7)];
         for ((list, redoes, started_ms), is_kept) in cases.into_iter().zip([false, true, true, true]) {
             let root = tempfile::tempdir().unwrap();
@@ -305,8 +299,10 @@ mod tests {
             let second = open(root.path(), list, redoes);
             second.note_outcome(0, None);
             assert_eq!(dir.exists(), list == "list" && !redoes);
-            second.note_outcome(0, Some(&result(started_ms)));
-            assert_eq!((dir.exists(), root.path().join("kept/0-7-0/out/a").exists()), (false, is_kept));
+            let awaits_delivery = second.note_outcome(0, Some(&result(started_ms))).is_some();
+            assert_eq!((dir.exists(), awaits_delivery), (!is_kept, !is_kept));
+            assert!(keep_only_copies(root.path(), true).unwrap().is_empty());
+            assert_eq!(root.path().join("kept/0-7-0/out/a").exists(), is_kept);
         }
     }
 }

@@ -9,6 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::WORK_DIR;
 use super::output_dir::{DUPLICATES, OutputDirectory, StagedFiles};
@@ -17,7 +20,8 @@ use super::print_mark::PrintMark;
 use super::released::ReleasedFiles;
 use super::result::{AttemptRecord, CommandOutput, StoredOutput};
 use super::run_log::{self, RunLog};
-use crate::run::{Console, create_private, labelled_lines, quoted};
+use super::task_files::NOTICEABLE_FILES;
+use crate::run::{Console, create_private, labelled_lines, quoted, remove_tree};
 use crate::screen::{count, size};
 
 /// The file in `--output` that receives the standard output of a job with several processes.
@@ -26,6 +30,8 @@ const STDOUT_FILE: &str = "stdout";
 const PIECE_BYTES: u64 = 1 << 20;
 /// A transfer of this size takes long enough to need a notice.
 const NOTICEABLE_BYTES: u64 = 256 << 20;
+/// The least time between two syncs that only let the directories of attempts go.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const SHOWN_DUPLICATES: u64 = 10;
 const SHOWN_REPETITIONS: usize = 20;
 const LINES_PER_NOTICE: usize = 1000;
@@ -105,6 +111,8 @@ pub struct Delivery {
     files: Option<OutputDirectory>,
     incoming: Option<IncomingResult>,
     released: Option<Arc<ReleasedFiles>>,
+    /// The directories that have the only durable copies of delivered files, and the time of the last sync.
+    originals: (Vec<PathBuf>, Instant),
     has_received_file: bool,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
@@ -145,6 +153,7 @@ impl Delivery {
             files: output.map(OutputDirectory::create).transpose()?,
             incoming: None,
             released: None,
+            originals: (vec![], Instant::now()),
             has_received_file: false,
             stdout_file: None,
             print_mark: None,
@@ -269,6 +278,8 @@ impl Delivery {
         if let bytes @ NOTICEABLE_BYTES.. = output.stored.as_ref().map_or(0, StoredOutput::bytes) {
             let task = self.plan.describe(index);
             self.console.notify(&format!("delivering the {} of task {index} ({task})", size(bytes)));
+        } else if let files @ NOTICEABLE_FILES.. = output.files.len() {
+            self.console.notify(&format!("delivering the {files} files of task {index}"));
         }
         let mut stdout = self.spool.begin();
         self.spool.append(&mut stdout, &output.stdout)?;
@@ -339,6 +350,21 @@ impl Delivery {
         self.received.insert(index);
         self.succeeded += 1;
         self.failed.remove(&index);
+    }
+
+    /// Deletes the directory of an attempt once its delivered files are durable.
+    pub fn delete_when_durable(&mut self, dir: PathBuf) -> Result<(), String> {
+        self.originals.0.push(dir);
+        if self.originals.1.elapsed() < SYNC_INTERVAL { Ok(()) } else { self.delete_originals() }
+    }
+
+    pub fn delete_originals(&mut self) -> Result<(), String> {
+        if let Some(files) = self.files.as_ref().filter(|_| !self.originals.0.is_empty()) {
+            files.sync()?;
+            self.originals.0.drain(..).for_each(|dir| remove_tree(&dir));
+            self.originals.1 = Instant::now();
+        }
+        Ok(())
     }
 
     /// The output continues without this task's, so no result for it may follow once something has been printed.

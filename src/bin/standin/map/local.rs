@@ -13,7 +13,7 @@ use standin::job::{JobError, ReusePreview, Settings};
 use super::delivery::Delivery;
 use super::plan::CommandPlan;
 use super::process::{self, DataPlace, MapError, MapProcess, OutcomeSink};
-use super::{WORK_DIR, related};
+use super::{WORK_DIR, keep_only_copies, related};
 use crate::jobs::directory::{OUTCOME, REPORT, is_store};
 use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
@@ -75,6 +75,12 @@ fn locate(
     Ok((parent.join(name), kept))
 }
 
+fn delete(job: OwnJob, console: &Console) -> Result<(), String> {
+    let notices = keep_only_copies(&job.dir, false).map_err(|e| format!("cannot delete the job: {e}"))?;
+    notices.iter().for_each(|notice| console.notify(notice));
+    job.delete()
+}
+
 /// Opens the job of an earlier run, or a new one.
 fn prepare(
     plan: &CommandPlan,
@@ -93,7 +99,7 @@ fn prepare(
             Ok(job)
         }
         (dir, Some(kept)) if launch.discard => {
-            lock(OwnJob::open(kept.clone()))?.delete()?;
+            delete(lock(OwnJob::open(kept.clone()))?, console)?;
             console.notify(&format!("deleted the job in {}, with all its results", kept.display()));
             lock(OwnJob::open(dir))
         }

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::attempt::AttemptRunner;
-use super::attempt_dirs::AttemptDirs;
+use super::attempt_dirs::{AttemptDirs, KEPT_DIR};
 use super::delivery::Delivery;
 use super::identity::{CommandCode, STAGE, TaskInput, redo_option, values_text};
 use super::output_server::OutputServer;
@@ -154,8 +154,8 @@ impl DataPlace<'_> {
     /// The directory for files that must outlast the job. It is on the file system of the data directory.
     fn kept_dir(self, data_dir: &Path) -> PathBuf {
         match self {
-            Self::Own { .. } | Self::Host => data_dir.with_file_name("kept"),
-            Self::Settings => data_dir.join(WORK_DIR).join("kept"),
+            Self::Own { .. } | Self::Host => data_dir.with_file_name(KEPT_DIR),
+            Self::Settings => data_dir.join(KEPT_DIR),
         }
     }
 
@@ -307,6 +307,7 @@ impl MapProcess {
         if let OutcomeSink::User(delivery) = &mut sink {
             failed_attempts::read_all(self.data_dir())
                 .for_each(|(index, it)| delivery.note_attempt(index, &it));
+            delivery.delete_originals()?;
         }
         if matches!(failure, Ok(_) | Err(MapError::Job(JobError::Failed(_)))) {
             sink.finish().await?;
@@ -368,9 +369,11 @@ impl MapProcess {
             may_stop &= output.is_none();
             failed += u64::from(output.is_none());
             failed_probes += u32::from(index < PROBING_TASKS);
-            self.runner.dirs.note_outcome(index, output.as_ref());
+            let original = self.runner.dirs.note_outcome(index, output.as_ref());
             if !sink.take(index, output, &self.job).await? {
                 lost.push(index);
+            } else if let (Some(dir), OutcomeSink::User(delivery)) = (original, &mut *sink) {
+                delivery.delete_when_durable(dir)?;
             }
             if let Some(batch) = self.released.as_deref().map(ReleasedFiles::take_batch).transpose()?
                 && !batch.is_empty()

@@ -17,6 +17,8 @@ use super::result::{CommandOutput, FileDetails, StoredOutput, TaskFile};
 
 /// Every machine reads a whole result, so only this much standard output, and as much of files, is part of it.
 pub const INLINE_BYTES: u64 = 64 << 10;
+/// Storing or delivering this many files takes long enough to need a notice.
+pub const NOTICEABLE_FILES: usize = 20_000;
 /// The limit for the whole output of a task in the job of an earlier release, which has no stored values.
 const RELEASED_LIMIT_BYTES: u64 = 64 << 20;
 /// Against the limit of a failed attempt's evidence, each file counts with its name and this many further bytes.
@@ -112,13 +114,29 @@ impl FoundFiles {
         self.files.is_empty() && self.error.is_none()
     }
 
+    pub fn count(&self) -> usize {
+        self.files.len()
+    }
+
     /// Adds the files at or below `root`, following links. Their names are relative to `base`.
     pub fn add(&mut self, root: &Path, base: &Path) {
         let entries = WalkDir::new(root).follow_links(true).min_depth(usize::from(root == base));
+        // Directories get the default permissions, so a file loses those that one around it has withheld.
+        let mut masks: Vec<(usize, u32)> = vec![];
         for entry in entries.sort_by_file_name() {
+            let depth = entry.as_ref().map_or(usize::MAX, walkdir::DirEntry::depth);
+            masks.retain(|(other, _)| *other < depth);
             match entry.and_then(|entry| Ok((entry.metadata()?, entry.into_path()))) {
-                Ok((found, _)) if found.is_dir() => {}
-                Ok((found, path)) if found.is_file() => self.files.push(FoundFile::new(path, base, &found)),
+                Ok((found, _)) if found.is_dir() => {
+                    let withheld =
+                        [0o070, 0o007].into_iter().filter(|class| found.mode() & class & 0o111 == 0);
+                    masks.push((depth, !withheld.sum::<u32>()));
+                }
+                Ok((found, path)) if found.is_file() => {
+                    let file = FoundFile::new(path, base, &found);
+                    let mode = masks.iter().fold(file.mode, |mode, (_, mask)| mode & mask);
+                    self.files.push(FoundFile { mode, ..file });
+                }
                 Ok((_, path)) => self.omit(&path, base, "is no regular file"),
                 Err(error) => self.note_error(&error, base),
             }

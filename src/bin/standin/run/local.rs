@@ -116,6 +116,17 @@ pub struct ChosenJobs {
     sharers: Vec<KeptRun>,
 }
 
+impl ChosenJobs {
+    /// A resumed job needs all its data directories. Release 0.1.1 has accepted fewer processes, so they are raised.
+    pub fn processes(&self, requested: u16, console: &Console) -> u16 {
+        let needed = self.resumed.as_ref().map_or(0, |run| run.processes);
+        if needed > requested {
+            console.notify(&format!("using -n {needed}, because the kept job has that many processes"));
+        }
+        needed.max(requested)
+    }
+}
+
 /// Exists in a job's directory once another job has started with its token and its savepoint location.
 const SUPERSEDED_FILE: &str = "superseded";
 
@@ -157,8 +168,7 @@ pub fn choose_jobs(
     found.retain(|run| run.is_meant(&wanted) && !run.is_in_use);
     let sharers = location_sharers(&found, program, order);
     let predecessor = predecessor(&sharers, program).filter(|_| resumed.is_none());
-    // Release 0.1.1 recovers from the savepoints with any number of processes, so fewer cannot be refused.
-    let resumed = resumed.or_else(|| predecessor.clone().filter(|run| run.processes <= processes));
+    let resumed = resumed.or_else(|| predecessor.clone());
     Ok(ChosenJobs { discarded, resumed, earlier: found.len(), predecessor, sharers })
 }
 
@@ -192,14 +202,7 @@ async fn open_job(
         }
         (job, token)
     } else {
-        if let Some(run) = predecessor {
-            console.notify(&format!(
-                "continuing from the savepoints, because the job in {} needs -n {}. The recovery invalidates that \
-                 job's data, so tasks that have finished since its last savepoint run again",
-                run.dir.display(),
-                run.processes
-            ));
-        } else if earlier > 0 {
+        if earlier > 0 {
             console.notify(&format!(
                 "this is a new job. The results of {} stay unused; --resume continues from them, and --discard \
                  deletes them",

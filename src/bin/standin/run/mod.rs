@@ -277,7 +277,7 @@ impl RunArguments {
             self.prepare(&self.dir.as_deref().map_or_else(std::env::temp_dir, kept::parent_for), console)?;
         let dir = self.dir.clone().unwrap_or_else(kept::default_parent);
         // The setup of a refused command could change the files of a running job.
-        local::choose_jobs(&program, &order, &dir, processes)?;
+        let processes = local::choose_jobs(&program, &order, &dir, processes)?.processes(processes, console);
         let _setup = tokio::select! {
             biased;
             signal = signals.next() => return Ok(RunEnd::Interrupted(signal)),

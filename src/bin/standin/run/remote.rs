@@ -257,6 +257,10 @@ impl Fleet {
     }
 
     fn report_deletion(&self, slot: usize, survey: &HostSurvey, replies: &[String]) {
+        replies
+            .iter()
+            .filter_map(|reply| reply.strip_prefix("kept "))
+            .for_each(|text| self.notify(slot, text));
         let deleted = replies.iter().find_map(|reply| reply.strip_prefix("deleted ")?.split_once(' '));
         let Some((kib, dir)) = deleted else { return };
         let bytes = size(kib.parse::<u64>().unwrap_or(0).saturating_mul(1024));

@@ -226,8 +226,9 @@ impl HostLauncher {
     pub(super) async fn delete(&self) -> Confirmation {
         let (mark, entry) = (self.followed.any_phase(), LocalEntry::of(&self.followed.id));
         entry.note_end(mark);
-        let confirmation =
-            self.request_all(|_| HostScript::of(["discard", &mark.to_string()]).under(mark)).await;
+        let confirmation = self
+            .request_all(|_| HostScript::of(["discard", &mark.to_string(), "--delivered"]).under(mark))
+            .await;
         if confirmation.by_all && !self.has_unreached_host() {
             entry.remove();
         }

@@ -271,10 +271,20 @@ move_from() {
     rm -rf ${local_only:+"$local_only"} "$old" 2>/dev/null || :
 }
 
-# discard [MARK]: removes the job, except for its logs, its status and its record. Without a mark, the job may continue
-# on other hosts.
+has_attempts() { [ -e "$1" ]; }
+
+# keep_only_copies [--delivered]: a command of `standin map` may have moved an input into the data directory.
+keep_only_copies() {
+    { has_attempts "$dir"/data/standin-map/scratch/*/inputs && has_program "$(program)"; } || return 0
+    notices=$(exec "$dir/bin/$(program)"/* map-keep "$@" "$dir/data") || exit 1
+    [ -z "$notices" ] || printf '%s\n' "$notices" | while read -r notice; do reply kept "$notice"; done
+}
+
+# discard [MARK [--delivered]]: removes the job, except for its logs, its status and its record. Without a mark, the job
+# may continue on other hosts.
 discard() {
     stop KILL
+    ! is_ours || keep_only_copies ${2+"$2"}
     # This makes room for the mark on a full disk. A launcher can send the program again.
     ! is_ours || rm -rf "${dir:?}/bin" "$dir/settings.toml" "$dir/status.new"
     [ -z "${1-}" ] || raise "$1"
