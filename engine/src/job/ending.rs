@@ -8,7 +8,7 @@
 //! alone, and still finds the actor: those that leave hand over what only they have.
 
 mod departure;
-mod large_result;
+pub(super) mod large_result;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

@@ -161,6 +161,9 @@ pub(crate) fn samples(to: &mut Samples) {
     let location = ValueRef { key: "map0/7-1-0-stored-bytes-0".into(), offset: 0, len: 5 << 30 };
     to.named("handle of bytes", [StoredBytes(Stored { location, value: PhantomData })]);
     to.named("outcome of a round", [RoundOutcome::Ok(7), RoundOutcome::Err(300), RoundOutcome::Final(300)]);
+    to.named("record of a revision", [crate::job::tasks::reuse::superseded::sample_record()]);
+    let result = ValueRef { key: "result-07".into(), offset: 0, len: 1 << 30 };
+    to.named("large result of a job", [crate::job::ending::large_result::reference_to(&result).unwrap()]);
 }
 
 fn added_inputs(to: &mut Samples) {

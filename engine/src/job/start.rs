@@ -111,7 +111,7 @@ impl Job {
         }
         let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-            refuse_second_job(dir, HAS_STARTED.swap(true, Ordering::Relaxed))?
+            refuse_second_job(dir, described.program.as_deref(), HAS_STARTED.swap(true, Ordering::Relaxed))?
         } else {
             None
         };

@@ -123,6 +123,7 @@ pub fn samples(to: &mut impl SampleSink) {
     let launch = Some(crate::protocol::launches::Launch { job: u64::MAX, run: 1 << 32 | 7 });
     let extension = StateExtension { level: Level::MAJORITIES, launch, ..Default::default() };
     to.value("state with a launch", State { extension, ..State::default() });
+    sessions::inbox_with_structures(to);
 }
 
 /// With all that it can have in release 2a3b924.

@@ -71,6 +71,16 @@ pub(super) fn eager_outbox(to: &mut impl SampleSink) {
     to.frames("outbox with receiver counters", [ReliableOutbox::with_receiver_counters(), outbox]);
 }
 
+pub(super) fn inbox_with_structures(to: &mut impl SampleSink) {
+    let (mut inbox, message) = (inbox(), "add".to_owned());
+    let payload = b"\x82\xa1n\x92\x07\xc1\x01\xa4text\xa9more than".to_vec().into();
+    inbox.mark(
+        &MessageSource::Client(90),
+        &ReliableMessage { seq: 5, after: 0, message, payload, is_ask: true },
+    );
+    kept("inbox with structures", to, &inbox);
+}
+
 /// A session table: what it was in memory besides does not come back.
 fn kept(name: &str, to: &mut impl SampleSink, inbox: &Inbox) {
     to.note(inbox);

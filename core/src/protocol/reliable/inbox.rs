@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+use super::structure;
 use crate::limits::{
     MAX_MESSAGE_BYTES, MAX_MESSAGES_KEPT, MAX_REPLIES_BYTES, MAX_SESSIONS, MESSAGES_KEPT_PER_SENDER,
     REPLIES_BEFORE_SWEEP, REPLIES_KEPT_BYTES, SESSIONS_BEFORE_SWEEP,
@@ -58,6 +59,17 @@ extension! {
     struct KnownExtension {
         /// The [prints](ReliableMessage::print) of a client's newest messages, and of those whose replies are here.
         prints: BTreeMap<u64, u64>,
+        /// The [structures](structure) of the same messages. An earlier release knows only their prints, which are
+        /// equal for the same bytes in any order.
+        structures: BTreeMap<u64, u64>,
+    }
+}
+
+impl KnownExtension {
+    fn has_other_message(&self, message: &ReliableMessage) -> bool {
+        let is_other_structure = |known: &u64| Some(*known) != structure::of_payload(&message.payload);
+        self.prints.get(&message.seq).is_some_and(|print| *print != message.print())
+            || self.structures.get(&message.seq).is_some_and(is_other_structure)
     }
 }
 
@@ -76,9 +88,9 @@ impl SenderRecord {
         while let Some(reply) = self.replies.first_entry().filter(|reply| *reply.key() < first) {
             freed += weigh(&reply.remove());
         }
-        let prints = &mut self.extension.prints;
-        while prints.first_key_value().is_some_and(|(number, _)| *number < first) {
-            prints.pop_first();
+        let KnownExtension { prints, structures } = &mut self.extension;
+        while let Some(print) = prints.first_entry().filter(|print| *print.key() < first) {
+            structures.remove(&print.remove_entry().0);
         }
         freed
     }
@@ -110,8 +122,7 @@ impl Inbox {
         let newest = known.map_or(0, |known| known.newest);
         match message {
             p if p.seq <= newest => {
-                let print = known.and_then(|known| known.extension.prints.get(&p.seq));
-                if print.is_some_and(|print| *print != p.print()) {
+                if known.is_some_and(|known| known.extension.has_other_message(p)) {
                     InboxVerdict::Other
                 } else {
                     InboxVerdict::Known
@@ -145,16 +156,18 @@ impl Inbox {
     /// Remembers what a client's message said: whoever goes on with the session may take another one for it.
     pub fn mark(&mut self, from: &MessageSource, message: &ReliableMessage) {
         let most = self.kept_per_sender();
-        let Some(SenderRecord { replies, extension: KnownExtension { prints }, .. }) =
+        let Some(SenderRecord { replies, extension: KnownExtension { prints, structures }, .. }) =
             self.known.get_mut(from)
         else {
             return;
         };
         prints.insert(message.seq, message.print());
+        structures.extend(structure::of_payload(&message.payload).map(|it| (message.seq, it)));
         while prints.len() > most + replies.len()
             && let Some(oldest) = prints.keys().find(|number| !replies.contains_key(number)).copied()
         {
             prints.remove(&oldest);
+            structures.remove(&oldest);
         }
     }
 

@@ -10,6 +10,7 @@
 
 mod inbox;
 mod outbox;
+mod structure;
 #[cfg(test)]
 mod tests;
 
@@ -92,10 +93,7 @@ impl ReliableMessage {
 const MIXED: [u64; 256] = {
     let (mut mixed, mut n) = ([0; 256], 0);
     while n < mixed.len() {
-        let mut z = (n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed[n] = z ^ (z >> 31);
+        mixed[n] = structure::mix((n as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         n += 1;
     }
     mixed

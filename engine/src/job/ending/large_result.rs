@@ -16,6 +16,10 @@ const MAX_INLINE_BYTES: usize = MAX_MESSAGE_BYTES - 1024;
 /// Precedes the location of a result, from log level 8 on. No encoded value starts like this.
 const HEADER: [u8; 2] = [MARK, 0x82];
 
+pub(in crate::job) fn reference_to(value: &ValueRef) -> Result<ByteBuf, JobError> {
+    Ok([&HEADER[..], &codec::encode(value)?].concat().into())
+}
+
 impl Job {
     /// Returns what this process proposes for an encoded result.
     pub(super) async fn proposal_for(&self, result: Vec<u8>) -> Result<ByteBuf, JobError> {
@@ -40,7 +44,7 @@ impl Job {
         self.yield_to_other_writers(&value).await;
         let stored = values::put_record(self.peer(), value.key.clone(), result.into()).await;
         stored.map_err(|error| self.why(error))?;
-        Ok([&HEADER[..], &codec::encode(&value)?].concat().into())
+        reference_to(&value)
     }
 
     /// All processes usually have the same result, and would take its parts from each other. Each waits longer than the

@@ -287,7 +287,6 @@ impl Job {
             let body = TaskBody::Blocking(Box::new(|_| Ok(vec![])));
             let mut plan = StagePlan::new(self, name, Arc::new(inputs), digest?, body);
             plan.accepts.clone_from(&self.state_check);
-            plan.continues_unfinished = parameters.continues_unfinished;
             plan.parameters = Some(parameters);
             name.0.scope.check_no_error_skipped()?;
             name.0.scope.admit_stage(&name.0.claim.name, 0, &plan.digest)?;

@@ -38,7 +38,7 @@ mod reader;
 mod release;
 mod resources;
 mod results;
-mod reuse;
+pub(super) mod reuse;
 mod runner;
 mod saves;
 mod scope;

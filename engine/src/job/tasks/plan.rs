@@ -91,8 +91,6 @@ pub(super) struct StagePlan {
     pub(super) is_declared_outcome: bool,
     pub(super) watched: Option<Parameters>,
     pub(super) accepts: Option<Arc<ResultCheck>>,
-    /// See [`Parameters::continue_unfinished_scope`].
-    pub(super) continues_unfinished: bool,
     /// The stage whose failed tasks this one retries, and the number of this retry.
     pub(super) retries: Option<(Arc<StageName>, u32)>,
 }
@@ -130,7 +128,6 @@ impl StagePlan {
             is_declared_outcome: job.parameters.is_some() && name.0.is_outcome(),
             watched: None,
             accepts: None,
-            continues_unfinished: false,
             retries: None,
         }
     }

@@ -139,6 +139,11 @@ struct RunningLoop {
     observer: Arc<Mutex<StepObserver>>,
 }
 
+/// What distinguishes the keys of a revision's stages.
+pub(in crate::job) fn revision_suffix(digest: u64) -> String {
+    format!("-{digest:016x}")
+}
+
 pub(super) fn round_prefix(loop_key: &str, round: u64) -> String {
     format!("{loop_key}@{round}/")
 }
@@ -236,7 +241,7 @@ impl UsedNames {
     /// What follows the key and the displayed name of a stage that starts now.
     fn suffixes(&self) -> (String, String) {
         let revision = self.revision.filter(|_| !made(Mistake::RevisionsShareResults));
-        let suffixes = |(number, digest)| (format!("-{digest:016x}"), format!(" (revision {number})"));
+        let suffixes = |(number, digest)| (revision_suffix(digest), format!(" (revision {number})"));
         revision.map(suffixes).unwrap_or_default()
     }
 }

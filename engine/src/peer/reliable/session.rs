@@ -101,8 +101,9 @@ impl Peer {
     /// [`Reason::SessionTaken`].
     ///
     /// Repeat the same messages. A different one under a used number is never handled, and usually fails with
-    /// [`Reason::OtherMessage`]. That check covers only recent messages, and ignores the order of bytes so that maps
-    /// compare equal. The previous owner's deferred calls count as waiting at their actors until their deadlines.
+    /// [`Reason::OtherMessage`]. That check covers only recent messages, and ignores the order within lists, tuples
+    /// and maps, so that hashed collections compare equal. The previous owner's deferred calls count as waiting at
+    /// their actors until their deadlines.
     ///
     /// # Errors
     /// Fails if the session does not exist, because it was closed or its process has been gone for longer than

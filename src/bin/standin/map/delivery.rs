@@ -111,8 +111,9 @@ pub struct Delivery {
     files: Option<OutputDirectory>,
     incoming: Option<IncomingResult>,
     released: Option<Arc<ReleasedFiles>>,
-    /// The directories that have the only durable copies of delivered files, and the time of the last sync.
-    originals: (Vec<PathBuf>, Instant),
+    /// The directories that have the only durable copies of delivered files.
+    originals: Vec<PathBuf>,
+    originals_deleted_at: Instant,
     has_received_file: bool,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
@@ -153,7 +154,8 @@ impl Delivery {
             files: output.map(OutputDirectory::create).transpose()?,
             incoming: None,
             released: None,
-            originals: (vec![], Instant::now()),
+            originals: vec![],
+            originals_deleted_at: Instant::now(),
             has_received_file: false,
             stdout_file: None,
             print_mark: None,
@@ -354,15 +356,15 @@ impl Delivery {
 
     /// Deletes the directory of an attempt once its delivered files are durable.
     pub fn delete_when_durable(&mut self, dir: PathBuf) -> Result<(), String> {
-        self.originals.0.push(dir);
-        if self.originals.1.elapsed() < SYNC_INTERVAL { Ok(()) } else { self.delete_originals() }
+        self.originals.push(dir);
+        if self.originals_deleted_at.elapsed() < SYNC_INTERVAL { Ok(()) } else { self.delete_originals() }
     }
 
     pub fn delete_originals(&mut self) -> Result<(), String> {
-        if let Some(files) = self.files.as_ref().filter(|_| !self.originals.0.is_empty()) {
+        if let Some(files) = self.files.as_ref().filter(|_| !self.originals.is_empty()) {
             files.sync()?;
-            self.originals.0.drain(..).for_each(|dir| remove_tree(&dir));
-            self.originals.1 = Instant::now();
+            self.originals.drain(..).for_each(|dir| remove_tree(&dir));
+            self.originals_deleted_at = Instant::now();
         }
         Ok(())
     }

@@ -134,7 +134,8 @@ impl Decider<'_> {
 
     /// The scope then has the new parameters as its holder, so its result is never found under the old ones.
     async fn take_unfinished_scope(&mut self) -> Result<(), JobError> {
-        if !self.stage.plan.continues_unfinished || self.found != [None] || self.declared.place().count > 1 {
+        let is_wanted = self.stage.plan.parameters.as_ref().is_some_and(|it| it.continues_unfinished);
+        if !is_wanted || !self.declared.is_loop || self.found != [None] || self.declared.place().count > 1 {
             return Ok(());
         }
         let newest = {

@@ -9,7 +9,7 @@ mod decide;
 mod earlier;
 mod open;
 mod parameters;
-mod superseded;
+pub(in crate::job) mod superseded;
 
 pub(in crate::job) use earlier::CurrentRun;
 pub(super) use earlier::inherited_results;

@@ -47,7 +47,7 @@ pub struct Parameters {
     pub(super) ignore_advice: Option<String>,
     pub(super) redo_advice: Option<String>,
     pub(in crate::job::tasks) note: Option<String>,
-    pub(in crate::job::tasks) continues_unfinished: bool,
+    pub(super) continues_unfinished: bool,
 }
 
 impl Parameters {

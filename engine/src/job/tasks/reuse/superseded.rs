@@ -21,7 +21,7 @@ use crate::job::scheduler::TaskSet;
 use crate::job::scheduler::messages::{Payload, TaskRecord, TaskResult};
 use crate::job::scheduler_actor::SchedulerActor;
 use crate::job::tasks::plan::ActiveStage;
-use crate::job::tasks::scope::{StageName, StageScope};
+use crate::job::tasks::scope::{StageName, StageScope, revision_suffix};
 use crate::job::{Job, JobError, codec, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
@@ -30,6 +30,12 @@ use crate::util::lock::lock;
 /// Precedes the digest of a revision in the key of its record. That lists the revisions which had a record before it,
 /// by what their stages' keys are derived from. This is part of the stored format.
 const REVISIONS: &str = "revisions/";
+
+/// The key and the content of a revision's record.
+#[cfg(test)]
+pub(in crate::job) fn sample_record() -> (String, Vec<String>) {
+    (format!("{REVISIONS}{}", revision_suffix(300)), vec![revision_suffix(u64::MAX)])
+}
 
 async fn all_parts(peer: &Peer) -> Result<Vec<String>, JobError> {
     Ok(retrying(peer, values::READ, || peer.job_host().value_names()).await?)
@@ -224,8 +230,7 @@ impl Job {
     /// Records the current revision, even without a request to drop anything, because a later run may make one.
     pub(in crate::job) fn record_revision(&self) {
         let (digest, mut revisions) = (self.inner.scope.revisions(), lock(&self.inner.revisions));
-        // The same text as in the keys of stages.
-        let revision = format!("-{digest:016x}");
+        let revision = revision_suffix(digest);
         if digest == 0 || revisions.contains(&revision) || self.inner.stages.outcome.get().is_some() {
             return;
         }
