@@ -15,6 +15,7 @@ use crate::client::peers::{Peers, PortConnection};
 use crate::client::protocol::{
     ClientAnswer, Question, begin_call, decode, is_question, question, set_attempt,
 };
+use crate::client::recreation::SeenActors;
 use crate::client::session::SessionCheck;
 use crate::error::{CallError, Outcome, Reason};
 use crate::id::ActorId;
@@ -41,6 +42,7 @@ pub(super) struct ClientCore {
     id: OnceLock<u64>,
     deferred_calls: AtomicU64,
     stamps: CallStamps,
+    pub(super) seen_actors: SeenActors,
 }
 
 /// What is sent to a peer, perhaps more than once.
@@ -107,6 +109,7 @@ impl ClientCore {
             id: OnceLock::new(),
             deferred_calls: AtomicU64::new(0),
             stamps: CallStamps::default(),
+            seen_actors: SeenActors::default(),
         }
     }
 
@@ -149,18 +152,27 @@ impl ClientCore {
     /// Asks until there is an answer, the deadline has passed, or trying again might do something twice.
     pub(super) async fn ask(&self, mut what: Outgoing<'_>, end: Instant) -> Result<Bytes, CallError> {
         let (mut may_have_run, mut failures) = (false, 0);
+        let mut target = match what.actor.filter(|_| what.is_deferred && what.is_repeatable) {
+            Some(actor) => Some(self.find_target(actor, end).await?),
+            None => None,
+        };
         loop {
             if let Some(session) = what.session.filter(|_| failures > 0) {
                 let failed = if may_have_run { CallError::unknown } else { CallError::not_executed };
                 session.confirm(end).await.map_err(failed)?;
             }
+            let seen = self.peers.seen.load(Ordering::Relaxed);
+            if let Some(target) = &target {
+                self.check_target(target, seen, end).await?;
+            }
             let begin = Instant::now();
             set_attempt(&mut what.frame, end.saturating_duration_since(begin), may_have_run);
-            let why = match self.ask_once(&what, end).await {
+            let why = match self.ask_once(&what, target.as_ref().map(|_| seen), end).await {
                 Ok(answer) => return Ok(answer),
                 Err(AttemptError { why, is_passing: true }) => why,
                 Err(AttemptError { why, .. }) if what.is_repeatable && is_peer_gone(&why) => {
                     may_have_run = true;
+                    target.iter_mut().for_each(|target| target.note_unknown_outcome(seen));
                     why
                 }
                 Err(AttemptError { why, .. }) if may_have_run => return Err(CallError::unknown(why.reason)),
@@ -179,7 +191,13 @@ impl ClientCore {
         }
     }
 
-    async fn ask_once(&self, what: &Outgoing<'_>, end: Instant) -> Result<Bytes, AttemptError> {
+    /// `seen` fixes the log index in the attempt's stamp.
+    async fn ask_once(
+        &self,
+        what: &Outgoing<'_>,
+        seen: Option<u64>,
+        end: Instant,
+    ) -> Result<Bytes, AttemptError> {
         let port = match self.peers.known(what.actor) {
             Some(port) => port,
             None => {
@@ -189,7 +207,7 @@ impl ClientCore {
                 self.peers.find(end).await.map_err(unfound)?
             }
         };
-        let (request, unsettled) = self.request(&port, what)?;
+        let (request, unsettled) = self.request(&port, what, seen)?;
         let answer = self.send(&port, what, request, end).await;
         let read =
             |frame| ClientAnswer::read(frame).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())));
@@ -225,6 +243,7 @@ impl ClientCore {
         &self,
         port: &PortConnection,
         what: &Outgoing<'_>,
+        seen: Option<u64>,
     ) -> Result<(LaneFrame, Option<UnsettledCall<'_>>), CallError> {
         let lane = Lane::of_message(what.frame.len());
         let Some(actor) = what.actor.filter(|_| !is_question(&what.frame)) else {
@@ -235,7 +254,7 @@ impl ClientCore {
         }
         let unsettled = self.stamps.next(
             self.id()?,
-            self.peers.seen.load(Ordering::Relaxed),
+            seen.unwrap_or_else(|| self.peers.seen.load(Ordering::Relaxed)),
             actor.name(),
             lane == Lane::Heavy,
         );

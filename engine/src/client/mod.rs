@@ -22,6 +22,7 @@ mod lifecycle;
 mod peers;
 pub(crate) mod protocol;
 mod questions;
+mod recreation;
 mod renewal;
 mod session;
 

@@ -364,6 +364,41 @@ fn a_new_actor_does_not_handle_the_retry_of_a_call_to_its_predecessor() {
 }
 
 #[test]
+fn a_clients_retry_reaches_only_the_actor_that_it_was_meant_for() {
+    on_simulated_ground(async {
+        for is_recreated in [true, false] {
+            let (mut cluster, _) = shelf(Shelf::default()).await;
+            let client = cluster.client(Role::Client, "worker").await.unwrap();
+            let (peer, home) = (cluster.peer(0).clone(), Placement::On(cluster.node(3)));
+            // It is newer than all that the client knows.
+            let shelf = peer.create("new", Shelf::default(), home.clone()).await.unwrap();
+            let cut_off = |cluster: &Cluster| (0..4).for_each(|at| cluster.cut_off_clients(at));
+            if !is_recreated {
+                cut_off(&cluster);
+            }
+            let to = shelf.clone();
+            let call = tokio::spawn(async move { client.ask_within(&to, Take(0), 120 * SECOND).await });
+            sleep(SECOND).await;
+            cut_off(&cluster);
+            assert_eq!(put(&cluster, &shelf, Some("item")).await.0, usize::from(is_recreated));
+            if is_recreated {
+                peer.stop(&shelf).await.unwrap();
+                peer.create("new", Shelf { items: vec!["other".into()], ..Shelf::default() }, home)
+                    .await
+                    .unwrap();
+            }
+            sleep(40 * SECOND).await;
+            cluster.heal_all();
+            let expected =
+                if is_recreated { Err(CallError::unknown(Reason::Stopped)) } else { Ok("item".into()) };
+            assert_eq!(call.await.unwrap(), expected);
+            assert_eq!(put(&cluster, &shelf, None).await.0, usize::from(!is_recreated));
+            cluster.shutdown().await;
+        }
+    });
+}
+
+#[test]
 fn the_retry_of_a_call_does_not_recreate_its_stopped_actor() {
     on_simulated_ground(async {
         let (mut cluster, shelf) = shelf(Shelf::default()).await;
