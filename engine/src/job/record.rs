@@ -76,19 +76,33 @@ pub(super) fn local_command() -> Option<(u64, bool)> {
     Some((u64::from_str_radix(id, 16).ok()?, intent == "resume"))
 }
 
+fn program_name(program: Option<&Path>) -> Option<String> {
+    let program =
+        program.map_or_else(|| std::env::args_os().next().unwrap_or_default().into(), PathBuf::from);
+    program.file_name().map(|name| name.to_string_lossy().into_owned())
+}
+
 /// Fails if the command has already finished a job in this directory. Otherwise returns the outcome of the command's
 /// earlier job, if there is one.
 ///
 /// Any other outcome may precede a retry, which must not be refused. That includes `returned`, because the library
-/// does not see whether `main` has returned an error.
-pub(super) fn refuse_second_job(dir: &Path, has_started_before: bool) -> Result<Option<String>, JobError> {
+/// does not see whether `main` has returned an error. Another program is no retry, though.
+pub(super) fn refuse_second_job(
+    dir: &Path,
+    program: Option<&Path>,
+    has_started_before: bool,
+) -> Result<Option<String>, JobError> {
     let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
     // A process keeps its id when a recovery restarts it. The peer of a Python script does not, so it writes this word.
     let owner = read(LOCK);
     let is_restarted =
         !has_started_before && (owner == std::process::id().to_string() || owner == "restarting");
+    let description = serde_json::from_str::<serde_json::Value>(&read(DESCRIPTION)).unwrap_or_default();
+    let is_other_program =
+        description["program"].as_str().zip(program_name(program)).is_some_and(|(a, b)| a != b);
     match read(OUTCOME).trim() {
         "repeated" => {}
+        "finished" | "incomplete" | "returned" if is_other_program => {}
         outcome if outcome.is_empty() || is_restarted => return Ok(None),
         "finished" | "incomplete" => {}
         outcome => return Ok(Some(outcome.to_owned())),
@@ -158,9 +172,8 @@ impl RecordFiles {
     /// Called once the peer has opened its store, which proves that no other process uses the directory.
     pub(super) fn describe(&self, peer: &Peer, program: Option<PathBuf>, credentials: &CredentialPaths) {
         let absolute = |path: Option<&Path>| std::path::absolute(path?).ok()?.to_str().map(str::to_owned);
-        let program = program.unwrap_or_else(|| std::env::args_os().next().unwrap_or_default().into());
         let description = json!({
-            "program": program.file_name().map(|name| name.to_string_lossy()),
+            "program": program_name(program.as_deref()),
             "host": host_name(),
             "clients": peer.client_addr(),
             "token_file": absolute(credentials.token_file.as_deref()),
@@ -291,14 +304,14 @@ mod tests {
     #[test]
     fn only_a_process_that_has_restarted_itself_may_open_a_finished_job() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(refuse_second_job(dir.path(), false).is_ok());
+        assert!(refuse_second_job(dir.path(), None, false).is_ok());
         RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
-        assert!(refuse_second_job(dir.path(), false).is_ok());
-        assert!(refuse_second_job(dir.path(), true).is_err());
+        assert!(refuse_second_job(dir.path(), None, false).is_ok());
+        assert!(refuse_second_job(dir.path(), None, true).is_err());
         RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
         fs::write(dir.path().join(LOCK), "0").unwrap();
         for _ in 0..2 {
-            assert!(refuse_second_job(dir.path(), false).is_err());
+            assert!(refuse_second_job(dir.path(), None, false).is_err());
             assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap(), "repeated\n");
         }
     }
@@ -306,11 +319,24 @@ mod tests {
     #[test]
     fn an_unfinished_job_is_reported_unless_the_process_has_restarted_itself() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(refuse_second_job(dir.path(), true).unwrap(), None);
+        assert_eq!(refuse_second_job(dir.path(), None, true).unwrap(), None);
         drop(RecordFiles::open(dir.path()).unwrap());
-        assert_eq!(refuse_second_job(dir.path(), false).unwrap(), None);
+        assert_eq!(refuse_second_job(dir.path(), None, false).unwrap(), None);
         fs::write(dir.path().join(LOCK), "0").unwrap();
-        assert_eq!(refuse_second_job(dir.path(), false).unwrap().as_deref(), Some("running"));
+        assert_eq!(refuse_second_job(dir.path(), None, false).unwrap().as_deref(), Some("running"));
+    }
+
+    #[test]
+    fn another_program_is_neither_a_retry_nor_a_restart() {
+        for (outcome, owner) in [("returned", "0"), ("finished", "restarting")] {
+            let dir = tempfile::tempdir().unwrap();
+            for (name, text) in [(OUTCOME, outcome), (LOCK, owner), (DESCRIPTION, r#"{"program":"first"}"#)] {
+                fs::write(dir.path().join(name), text).unwrap();
+            }
+            let is_refused =
+                |program: &str| refuse_second_job(dir.path(), Some(program.as_ref()), false).is_err();
+            assert_eq!([is_refused("./first"), is_refused("./second")], [false, true], "{outcome}");
+        }
     }
 
     #[test]

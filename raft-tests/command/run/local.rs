@@ -337,3 +337,16 @@ fn a_kept_job_takes_precedence_over_its_savepoints() {
     fs::create_dir(desk.path("saved/generations")).unwrap();
     desk.start(&["-n", "2", "--token-file", "first"]).exits(0, &["this is a new job"]);
 }
+
+#[test]
+fn a_run_does_not_join_another_job_through_its_token_and_savepoint_location() {
+    let desk = Desk::new();
+    fs::create_dir(desk.path("saved")).unwrap();
+    desk.write("standin.toml", "savepoints = 'saved'");
+    let first = desk.start(&["-n", "1", "--token-file", "token"]);
+    first.expect("squares: 9/10 done", 1);
+    let other = desk.start(&["-n", "1", "--token-file", "token", "--env", "SEED=2"]);
+    other.exits(1, &["nothing was started: another job is running", "choose a new location"]);
+    desk.write("go", "");
+    first.exits_with(0);
+}

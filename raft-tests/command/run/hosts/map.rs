@@ -220,6 +220,26 @@ fn needs_sshd_a_map_whose_output_was_not_delivered_sees_a_corrected_file() {
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let options = format!("--each x={} --output out", lab.desk.path("a").display());
+    let start = |lab: &Lab| lab.map(&options, &["cp", "{}", "{out}/copy"]);
+    lab.desk.write("a", "old");
+    fs::create_dir_all(lab.desk.path("out/copy/obstacle")).unwrap();
+    start(lab).exits_with(1);
+    fs::remove_dir_all(lab.desk.path("out")).unwrap();
+    lab.destroy(0);
+    lab.boot(0);
+    lab.desk.write("a", "corrected");
+    start(lab).exits(1, &["nothing was delivered", "/a has changed", "--attach", "--discard"]);
+    assert!(!lab.desk.path("out/copy").exists());
+    lab.desk.write("a", "old");
+    start(lab).exits_with(0);
+    assert_eq!(lab.desk.read("out/copy"), "old");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_moved_input_survives_a_kill_and_the_deletion_of_the_job() {
     let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
     let script = r#"mv "$1" "$TASK_OUT"; touch "$GATES/waits"; sleep 600"#;

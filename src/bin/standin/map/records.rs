@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ use super::delivery::TaskBitmap;
 use super::output_server::OutputRequest;
 use super::result::CommandOutput;
 use super::{WORK_DIR, error_log, failed_attempts};
+use crate::file_stamps::FileStamper;
 use crate::run::is_locked;
+use crate::screen;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// This has a bit for each task of the largest stage.
@@ -129,13 +131,37 @@ fn path_in(data_dir: &Path) -> PathBuf {
     data_dir.join(WORK_DIR).join("results")
 }
 
+/// A link to the working directory of the process, to which the names of the tasks' files are relative.
+fn directory_link(data_dir: &Path) -> PathBuf {
+    data_dir.join(WORK_DIR).join("directory")
+}
+
+/// Says which input of a recorded result has changed on this host.
+fn find_changed_input(data_dir: &Path) -> io::Result<Option<String>> {
+    let stamper = FileStamper::in_directory(directory_link(data_dir));
+    let (mut reader, mut changed) = (RecordReader { file: File::open(path_in(data_dir))?, offset: 0 }, None);
+    while changed.is_none()
+        && let Some((header, body)) = reader.next(|_| true)?
+    {
+        if let Some(ResultRecord::Output(_, CommandOutput { sources: Some(sources), .. })) =
+            header.decode(body)
+        {
+            changed = stamper.check(&sources.files, &String::new).err();
+        }
+    }
+    Ok(changed)
+}
+
 pub struct RecordFile(BufWriter<File>);
 
 impl RecordFile {
     /// A reader of the previous file notices that it has been replaced.
     pub fn create(data_dir: &Path) -> io::Result<Self> {
         let path = path_in(data_dir);
-        drop(fs::remove_file(&path));
+        for old in [&path, &directory_link(data_dir)] {
+            drop(fs::remove_file(old));
+        }
+        drop(std::env::current_dir().and_then(|dir| symlink(dir, directory_link(data_dir))));
         File::create_new(path).map(|file| Self(BufWriter::new(file)))
     }
 
@@ -159,10 +185,17 @@ pub struct RecordsArguments {
     /// The launcher has this many bytes of this task's stored output.
     #[arg(long, num_args = 2, value_names = ["INDEX", "BYTES"])]
     partial: Vec<u64>,
+    /// Send no records, and only say whether an input file has changed since its task ran.
+    #[arg(long)]
+    check: bool,
 }
 
 impl RecordsArguments {
     pub fn run(self) -> Result<u8, String> {
+        if self.check {
+            let changed = find_changed_input(&self.dir.join("data")).map_err(|e| e.to_string())?;
+            return screen::write(&screen::plain(&changed.unwrap_or_default())).map(|_| 0);
+        }
         let mut known = TaskBitmap::default();
         let read = io::stdin().take(MAX_BITMAP_BYTES).read_to_end(&mut known.0);
         let sent = read.and_then(|_| self.send(known, &mut BufWriter::new(io::stdout().lock())));
@@ -267,20 +300,30 @@ impl RecordReader {
         fs::metadata(path).map(|found| found.ino()).ok() != self.file.metadata().map(|own| own.ino()).ok()
     }
 
-    /// Sends the records that are complete. The launcher verifies them.
-    fn send_new(&mut self, sender: &mut RecordSender<'_>, target: &mut impl Write) -> io::Result<()> {
+    /// The next complete record that is needed, without verifying it.
+    fn next(
+        &mut self,
+        is_needed: impl Fn(&RecordHeader) -> bool,
+    ) -> io::Result<Option<(RecordHeader, Vec<u8>)>> {
         let (length, mut header) = (self.file.metadata()?.len(), RecordHeader([0; RecordHeader::BYTES]));
         while let start = self.offset + RecordHeader::BYTES as u64
             && start <= length
         {
             self.file.read_exact_at(&mut header.0, self.offset)?;
             let Some(bytes) = header.body_bytes().filter(|bytes| start + bytes <= length) else { break };
-            if sender.needs(&header) {
-                let mut body = vec![0; bytes as usize];
-                self.file.read_exact_at(&mut body, start)?;
-                sender.send(&header, body, target)?;
-            }
             self.offset = start + bytes;
+            if is_needed(&header) {
+                let mut body = vec![0; bytes as usize];
+                return self.file.read_exact_at(&mut body, start).map(|()| Some((header, body)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sends the records that are complete. The launcher verifies them.
+    fn send_new(&mut self, sender: &mut RecordSender<'_>, target: &mut impl Write) -> io::Result<()> {
+        while let Some((header, body)) = self.next(|header| sender.needs(header))? {
+            sender.send(&header, body, target)?;
         }
         Ok(())
     }

@@ -110,8 +110,8 @@ pub struct ChosenJobs {
     resumed: Option<KeptRun>,
     /// The number of jobs that the command could resume.
     earlier: usize,
-    /// The kept job whose savepoints a new job would recover. That would invalidate its data, which may be newer.
-    predecessor: Option<KeptRun>,
+    /// Whether a job is resumed only because a new one would recover its savepoints, and invalidate its newer data.
+    replaces_recovery: bool,
     /// The kept jobs that have this command's token and savepoint location.
     sharers: Vec<KeptRun>,
 }
@@ -161,15 +161,19 @@ pub fn choose_jobs(
 ) -> Result<ChosenJobs, String> {
     let wanted = program.wanted(order.intent);
     let refused = |why| format!("nothing was started: {why}");
-    let mut found = kept::find(dir, &KeptRunRecord::of(program));
+    let record = KeptRunRecord::of(program);
+    if let Some(other) = location_sharers(&kept::running_others(dir, &record), program, order).first() {
+        return Err(refused(plan::shared_location_refusal(other)));
+    }
+    let mut found = kept::find(dir, &record);
     let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
     discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
     let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?.cloned();
     found.retain(|run| run.is_meant(&wanted) && !run.is_in_use);
     let sharers = location_sharers(&found, program, order);
     let predecessor = predecessor(&sharers, program).filter(|_| resumed.is_none());
-    let resumed = resumed.or_else(|| predecessor.clone());
-    Ok(ChosenJobs { discarded, resumed, earlier: found.len(), predecessor, sharers })
+    let (replaces_recovery, resumed) = (predecessor.is_some(), resumed.or(predecessor));
+    Ok(ChosenJobs { discarded, resumed, earlier: found.len(), replaces_recovery, sharers })
 }
 
 /// Opens the job to resume, or creates a new one. `dir` contains jobs, or is one.
@@ -180,7 +184,7 @@ async fn open_job(
     processes: u16,
     console: &Console,
 ) -> Result<(LockedRunDir, Token), String> {
-    let ChosenJobs { discarded, resumed, earlier, predecessor, sharers } =
+    let ChosenJobs { discarded, resumed, earlier, replaces_recovery, sharers } =
         choose_jobs(program, order, dir, processes)?;
     let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
     for run in discarded {
@@ -194,7 +198,7 @@ async fn open_job(
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
-        if predecessor.is_some() {
+        if replaces_recovery {
             console.notify(
                 "that job has this token and savepoint location; to use only what the location holds, first remove \
                  the job with `standin jobs delete`",

@@ -132,6 +132,17 @@ pub fn arguments_refusal() -> RunRefusal {
     }
 }
 
+/// The processes of two local runs would find each other through the location, and mix their results.
+pub fn shared_location_refusal(other: &KeptRun) -> RunRefusal {
+    let dir = other.dir.display();
+    RunRefusal {
+        why: format!(
+            "another job is running in {dir} with this token and savepoint location, and this one would join it"
+        ),
+        remedies: vec![RunRemedy::NewLocation],
+    }
+}
+
 /// `--discard` deletes no savepoints, so the new job would recover the results of the `held` one that it deletes.
 pub fn check_discard(held: &JobOrigin, wanted: &WantedJob) -> Result<(), RunRefusal> {
     if !held.shares_savepoints(&wanted.origin) {

@@ -10,8 +10,11 @@ use crate::map::delivery::Delivery;
 use crate::map::error_log::ErrorLog;
 use crate::map::records::{RecordHeader, ResultRecord};
 use crate::run::files::receive;
+use crate::run::manifest::short_id;
+use crate::run::plan::RunRemedy;
 use crate::run::ssh::{HostScript, SshError, SshSession};
 use crate::run::supervisor::RunEnd;
+use crate::screen::plain;
 
 /// The pause before the launcher follows the next host.
 const SWITCH_DELAY: Duration = Duration::from_millis(500);
@@ -31,6 +34,23 @@ async fn next_record(session: &mut SshSession) -> Result<Option<ResultRecord>, S
 }
 
 impl HostLauncher {
+    /// Fails if the results of a finished job are outdated. Only a new run could repeat their tasks.
+    pub(super) async fn check_inputs(&self) -> Result<(), String> {
+        let script = |_| HostScript::of(["find_changed_input", &self.followed.run.to_string()]);
+        let replies = self.fleet.request(&self.followed.id, &self.reachable(), script).await;
+        let Some(change) = replies.iter().flatten().flatten().find_map(|it| it.strip_prefix("changed "))
+        else {
+            return Ok(());
+        };
+        Err(format!(
+            "nothing was delivered: the job has finished, but {}, and a task can only be repeated when all hosts of \
+             the job are reachable and its processes have ended\n  - {}\n  - {}",
+            plain(change),
+            RunRemedy::Attach(short_id(&self.followed.id).into()),
+            RunRemedy::Discard
+        ))
+    }
+
     /// Returns `None` if the host does not hold the job.
     async fn open_records(
         &self,

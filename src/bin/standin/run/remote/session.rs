@@ -281,13 +281,16 @@ impl HostLauncher {
         let (console, id) = (&self.fleet.console, short_id(&self.followed.id));
         let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
         let hint = format!("its id is {id}; to inspect it: standin status --job {id}");
-        let is_map = order.intent == RunIntent::Continue;
-        let unchecked = if is_map { ". It does not reflect later changes of the input files" } else { "" };
+        if matches!(self.start, RunStart::Collect(_))
+            && self.source.as_ref().is_some_and(|it| it.program.is_map)
+        {
+            self.check_inputs().await?;
+        }
         console.notify(&match &self.start {
             RunStart::NewJob => format!("starting a new job on {hosts}; {hint}"),
             RunStart::Collect(_) => format!(
                 "the job of an earlier run has ended while no launcher was attached, or was not cleaned up; this is \
-                 the output of {id}{unchecked}"
+                 the output of {id}"
             ),
             _ if self.followed.role == RunRole::Watcher => format!("watching the job on {hosts}; {hint}"),
             RunStart::Attach | RunStart::Roll(_) => format!("reattaching to the job on {hosts}; {hint}"),

@@ -68,6 +68,13 @@ send_records() {
     (exec "$dir/bin/$(program)"/* map-records "$@" -- "$dir")
 }
 
+# find_changed_input RUN: for a finished `standin map`. An earlier release has recorded no inputs, and lacks the option.
+find_changed_input() {
+    is_ours && [ "$(held_run)" = "$1" ] || return 0
+    change=$(exec "$dir/bin/$(program)"/* map-records --check -- "$dir" </dev/null 2>/dev/null) || return 0
+    [ -z "$change" ] || reply changed "$change"
+}
+
 # send_data OFFSET: sends the data directory of a stopped process as a tar archive, without its first bytes.
 send_data() {
     { is_ours && ! is_running && [ -d "$dir/data" ]; } || fail "the job's data was removed, or is in use"
