@@ -28,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
       - name: Install Rust
-        run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
+        run: rustup toolchain install 1.100 --component clippy,rustfmt && rustup default 1.100
       - name: Cache RocksDB and the tools
         uses: actions/cache@v5
         with:

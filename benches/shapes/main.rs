@@ -11,6 +11,7 @@ mod page_rank;
 mod quic;
 mod remote;
 mod scale;
+mod tls;
 
 use std::io;
 use std::path::PathBuf;

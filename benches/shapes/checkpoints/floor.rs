@@ -19,6 +19,7 @@ use quinn::{ClientConfig, Endpoint, ServerConfig};
 use super::{noise, rate};
 use crate::common::fail;
 use crate::quic::Packets;
+use crate::tls;
 
 const NAME: &str = "floor";
 const PIECE: usize = 1 << 20;
@@ -36,7 +37,6 @@ pub async fn run(bytes: usize, packets: Packets) -> Sample {
 
 /// How long it takes to send it to two at once, and to one.
 async fn over_quinn(state: &Bytes, packets: Packets) -> (Duration, Duration) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let made = rcgen::generate_simple_self_signed(vec![NAME.to_owned()]).unwrap_or_else(fail);
     let cert = made.cert.der().clone();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
@@ -72,7 +72,7 @@ fn receiver(packets: Packets, config: ServerConfig) -> SocketAddr {
 fn sender(packets: Packets, cert: CertificateDer<'static>) -> Endpoint {
     let mut roots = RootCertStore::empty();
     roots.add(cert).unwrap_or_else(fail);
-    let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let tls = tls::client().with_root_certificates(roots).with_no_client_auth();
     packets.client(ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap_or_else(fail))))
 }
 

@@ -16,6 +16,7 @@ use quinn::{ClientConfig, RecvStream, SendStream, ServerConfig};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Carrier, Server, fail, server, stand_by};
+use crate::tls;
 
 const QUEUE: usize = 4096;
 const WRITE: usize = 128 << 10;
@@ -116,9 +117,10 @@ async fn listen(
     inbox: mpsc::Sender<Frame>,
     queue: mpsc::Receiver<Frame>,
 ) -> SocketAddr {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let clients = WebPkiClientVerifier::builder(roots(&pair)).build().unwrap_or_else(fail);
-    let tls = rustls::ServerConfig::builder().with_client_cert_verifier(clients);
+    let clients = WebPkiClientVerifier::builder_with_provider(roots(&pair), tls::provider())
+        .build()
+        .unwrap_or_else(fail);
+    let tls = tls::server().with_client_cert_verifier(clients);
     let tls = tls.with_single_cert(vec![pair.cert], pair.key).unwrap_or_else(fail);
     let config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap_or_else(fail)));
     let endpoint = carrier.packets().server(config);
@@ -172,8 +174,7 @@ pub async fn connect(dir: &Path, carrier: Carrier) -> Remote {
 }
 
 async fn dial(pair: Pair, carrier: Carrier, server: Server, addr: SocketAddr) -> Remote {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let tls = rustls::ClientConfig::builder().with_root_certificates(roots(&pair));
+    let tls = tls::client().with_root_certificates(roots(&pair));
     let tls = tls.with_client_auth_cert(vec![pair.cert], pair.key).unwrap_or_else(fail);
     let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap_or_else(fail)));
     let endpoint = carrier.packets().client(config);

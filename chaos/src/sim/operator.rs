@@ -465,7 +465,7 @@ impl Stage {
         if is_there {
             self.restart(at, way, away_ms).await;
         }
-        let task = Task::Roll { all, before: Some(at).filter(|_| is_there), way, away_ms };
+        let task = Task::Roll { all, before: is_there.then_some(at), way, away_ms };
         self.later(away_ms + GLANCE_MS, Act::Operate(task));
     }
 

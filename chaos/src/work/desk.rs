@@ -96,7 +96,7 @@ impl Ticks {
     pub fn next(&self) -> u64 {
         let now = (self.now)();
         let later = |last: u64| now.max(last + 1);
-        let before = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(later(last)));
+        let before = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(later(last)));
         before.map_or(now, later)
     }
 }

@@ -46,9 +46,9 @@ impl Stamp {
     pub fn encode(&self) -> [u8; STAMP_BYTES] {
         let (mut bytes, [small, large]) = ([0; STAMP_BYTES], self.abandoned);
         for (place, field) in
-            bytes.chunks_exact_mut(8).zip([self.caller, self.number, self.seen, small, large])
+            bytes.as_chunks_mut().0.iter_mut().zip([self.caller, self.number, self.seen, small, large])
         {
-            place.copy_from_slice(&field.to_be_bytes());
+            *place = field.to_be_bytes();
         }
         bytes
     }

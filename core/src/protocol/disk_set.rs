@@ -13,7 +13,7 @@ const USUAL: usize = 4;
 
 /// A set of disks, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Disks(SmallVec<[RaftId; USUAL]>);
+pub struct Disks(SmallVec<RaftId, USUAL>);
 
 impl Disks {
     /// None.
@@ -93,7 +93,7 @@ impl FromIterator<RaftId> for Disks {
 
 impl IntoIterator for Disks {
     type Item = RaftId;
-    type IntoIter = smallvec::IntoIter<[RaftId; USUAL]>;
+    type IntoIter = smallvec::IntoIter<RaftId, USUAL>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_iter()

@@ -84,7 +84,7 @@ impl<'a> PackedReader<'a> {
 }
 
 /// Longer than most lines: what they are written into is not on the heap.
-pub(super) type PackedBytes = SmallVec<[u8; 256]>;
+pub(super) type PackedBytes = SmallVec<u8, 256>;
 
 /// Where the line of a name belongs: by a part of the name's blake3, long enough that no two names have the same. To
 /// find a line then takes no look at others, which are all over the memory, as comparing names would.
@@ -94,9 +94,9 @@ pub(super) struct NameHash(u128);
 impl NameHash {
     pub(super) fn of(name: ActorName<'_>) -> Self {
         let mut bytes = PackedBytes::new();
-        bytes.extend_from_slice(&(name.kind.len() as u64).to_le_bytes());
-        bytes.extend_from_slice(name.kind.as_bytes());
-        bytes.extend_from_slice(name.key.as_bytes());
+        bytes.extend_from_slice_copy(&(name.kind.len() as u64).to_le_bytes());
+        bytes.extend_from_slice_copy(name.kind.as_bytes());
+        bytes.extend_from_slice_copy(name.key.as_bytes());
         let digest = blake3::hash(&bytes);
         Self(digest.as_bytes().first_chunk().map_or(0, |part| u128::from_be_bytes(*part)))
     }
@@ -126,7 +126,7 @@ fn put_checkpoint(out: &mut PackedBytes, epoch: Epoch, checkpoint: &Checkpoint) 
     put(out, epoch.0);
     put(out, checkpoint.seq);
     put(out, checkpoint.length);
-    out.extend_from_slice(&checkpoint.digest);
+    out.extend_from_slice_copy(&checkpoint.digest);
 }
 
 impl Packed {
@@ -134,9 +134,9 @@ impl Packed {
         let mut out = PackedBytes::new();
         // Names are checked: neither is longer than this can say.
         out.push(name.kind.len() as u8);
-        out.extend_from_slice(&(name.key.len() as u16).to_le_bytes());
-        out.extend_from_slice(name.kind.as_bytes());
-        out.extend_from_slice(name.key.as_bytes());
+        out.extend_from_slice_copy(&(name.key.len() as u16).to_le_bytes());
+        out.extend_from_slice_copy(name.kind.as_bytes());
+        out.extend_from_slice_copy(name.key.as_bytes());
         let flags = [
             (actor.lost, LOST),
             (actor.stopping, STOPPING),
@@ -149,7 +149,7 @@ impl Packed {
         ];
         out.push(flags.iter().filter(|(is, _)| *is).fold(0, |all, (_, flag)| all | flag));
         out.push(actor.home.as_str().len() as u8);
-        out.extend_from_slice(actor.home.as_str().as_bytes());
+        out.extend_from_slice_copy(actor.home.as_str().as_bytes());
         actor.host.iter().for_each(|host| put(&mut out, host.0));
         put(&mut out, actor.epoch.0);
         put(&mut out, actor.life);
@@ -157,7 +157,7 @@ impl Packed {
         if let Some((epoch, checkpoint)) = &actor.checkpoint {
             put_checkpoint(&mut out, *epoch, checkpoint);
         }
-        out.extend_from_slice(&actor.nonce.to_le_bytes());
+        out.extend_from_slice_copy(&actor.nonce.to_le_bytes());
         put(&mut out, actor.saved_at);
         Self(out.as_slice().into())
     }
@@ -173,7 +173,7 @@ impl Packed {
         let mut out = self.head(line, |flags| flags & !LOST | SAVED);
         put_checkpoint(&mut out, epoch, checkpoint);
         let mut behind = line.read_checkpoint().1;
-        out.extend_from_slice(&behind.array::<NONCE>());
+        out.extend_from_slice_copy(&behind.array::<NONCE>());
         put(&mut out, at);
         out
     }
@@ -195,14 +195,14 @@ impl Packed {
         for _ in 0..=before {
             behind.number();
         }
-        out.extend_from_slice(behind.0);
+        out.extend_from_slice_copy(behind.0);
         Some((out, left))
     }
 
     /// What stands before a checkpoint, with other flags.
     fn head(&self, line: &PackedEntry<'_>, change: impl FnOnce(u8) -> u8) -> PackedBytes {
         let head = self.0.len() - line.rest.len();
-        let mut out = PackedBytes::from_slice(self.0.get(..head).unwrap_or_default());
+        let mut out = PackedBytes::from(self.0.get(..head).unwrap_or_default());
         if let Some(flags) = out.get_mut(LENGTHS + line.name.kind.len() + line.name.key.len()) {
             *flags = change(*flags);
         }

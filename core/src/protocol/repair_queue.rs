@@ -76,7 +76,7 @@ impl DiskQueue {
 /// The copies of one checkpoint that are in flight.
 #[derive(Debug, Default)]
 struct CopiesInFlight {
-    disks: SmallVec<[RaftId; 2]>,
+    disks: SmallVec<RaftId, 2>,
     /// How many of them are not overdue.
     expected: usize,
 }

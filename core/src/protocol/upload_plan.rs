@@ -80,7 +80,7 @@ struct BatchInProgress {
 pub struct UploadPlan {
     items: Vec<PlannedCheckpoint>,
     /// A digest has several items only if all of them are optional.
-    by_digest: BTreeMap<[u8; 32], SmallVec<[usize; 1]>>,
+    by_digest: BTreeMap<[u8; 32], SmallVec<usize, 1>>,
     /// For each peer, the items that it may take. Some of them have been taken by others.
     queues: VecMap<Incarnation, VecDeque<usize>>,
     in_progress: BTreeMap<Incarnation, BatchInProgress>,

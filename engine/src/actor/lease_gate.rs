@@ -79,7 +79,7 @@ impl Gate {
             self.opened_at.store(self.now().0, Ordering::Release);
         }
         let forward = |old: u64| (old != RETIRED && until.0 > old).then_some(until.0);
-        if self.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, forward).is_ok() {
+        if self.until.try_update(Ordering::AcqRel, Ordering::Acquire, forward).is_ok() {
             self.changed.notify_waiters();
         }
         self.note();
@@ -88,7 +88,7 @@ impl Gate {
     /// Closes the gate immediately. A later [`Gate::extend`] opens it again.
     pub fn close(&self) {
         let unless_retired = |old: u64| (old != RETIRED).then_some(CLOSED);
-        let _ = self.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_retired);
+        let _ = self.until.try_update(Ordering::AcqRel, Ordering::Acquire, unless_retired);
         self.note();
     }
 

@@ -178,7 +178,9 @@ impl Proof {
     fn notes(&self, limit: usize, spare: impl Fn(usize) -> Vec<u8>) -> Notes {
         let Space { room, ignores_buffer } = self.space;
         // A buffer that the codec would not use is freed now, or it would add to the peak memory.
-        let buffer = Some(Some(spare(room)).filter(|_| !ignores_buffer).unwrap_or_default());
+        // Taking the spare buffer frees it if the codec does not use it.
+        let spare = spare(room);
+        let buffer = Some(if ignores_buffer { Vec::new() } else { spare });
         let shapes = self.long.is_some().then(Box::default);
         Notes { form: self.form, room, buffer, limit: Some(limit), shapes, ..Notes::default() }
     }

@@ -16,7 +16,7 @@ use crate::store::CopyKey;
 /// What tells a copy from others of its actor.
 type Version = (Epoch, u64, [u8; 32]);
 /// Each once, in order. Of most actors there is one.
-type SupersededVersions = SmallVec<[Version; 1]>;
+type SupersededVersions = SmallVec<Version, 1>;
 
 /// See the module.
 #[derive(Debug, Default)]

@@ -132,7 +132,7 @@ impl<T: Send + 'static> Due for SharedTask<T> {
     }
 }
 
-type InlineTasks = SmallVec<[Arc<dyn Due>; ERRANDS_AT_ONCE]>;
+type InlineTasks = SmallVec<Arc<dyn Due>, ERRANDS_AT_ONCE>;
 
 thread_local! {
     /// What was woken within [`at_once`], in that order; none outside.

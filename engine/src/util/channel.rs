@@ -246,7 +246,7 @@ impl<T, B> WeakSender<T, B> {
 
     pub(crate) fn upgrade(&self) -> Option<Sender<T, B>> {
         let one_more = |senders: usize| (senders > 0).then_some(senders + 1);
-        self.shared.senders.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        self.shared.senders.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         Some(Sender { shared: Arc::clone(&self.shared) })
     }
 }

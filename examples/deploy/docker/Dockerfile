@@ -4,7 +4,7 @@
 #   docker build -f standin/examples/deploy/docker/Dockerfile --build-arg PROGRAM=squares -t squares .
 #
 # PROGRAM is the name of both your project's directory and its binary.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 
 # RocksDB and the command come first, so that a change to your program does not rebuild them.

@@ -16,7 +16,7 @@ const MAX_COLUMNS: usize = 64;
 /// As much of the file tells how it is written.
 const HEAD_BYTES: usize = 1 << 16;
 /// What can stand between two names. Of two that fit equally well the first one is it.
-const DELIMITERS: [u8; 4] = [b'\t', b';', b',', b' '];
+const DELIMITERS: [u8; 4] = *b"\t;, ";
 /// What was read of a file so far.
 #[derive(Default)]
 pub struct EdgeList {

@@ -267,7 +267,7 @@ fn a_publication_neither_recreates_a_stopped_subscriber_nor_reaches_its_successo
         for (key, is_added, is_recreated) in
             [("a", false, false), ("b", true, false), ("c", false, true), ("d", true, true)]
         {
-            let stopped = setup.reader::<false>(key, Some(topic).filter(|_| !is_added)).await;
+            let stopped = setup.reader::<false>(key, (!is_added).then_some(topic)).await;
             if is_added {
                 topic.add(session, &stopped).await.unwrap();
             }

@@ -160,7 +160,7 @@ fn reports_and_blockers_name_a_slow_disk_until_it_is_fast_again() {
         let (slow, other) = (joined(&machines, 0).await, joined(&machines, 1).await);
         let writer = slow.clone();
         machines.process(0).unwrap().spawn(async move {
-            for key in 0_u32.. {
+            for key in 0..u32::MAX {
                 let counter = Counter { n: 0 };
                 drop(writer.create(key.to_string(), counter, Placement::Here).await);
                 sleep(secs(1)).await;

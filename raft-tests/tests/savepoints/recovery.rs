@@ -275,7 +275,7 @@ fn a_savepoint_with_a_missing_or_corrupt_part_is_reported_and_recovery_uses_the_
             let (pack, location) = (site.pack_of(&newest), site.store.location());
             let mut bytes = site.store.get(&pack).unwrap();
             bytes[6] ^= 1;
-            site.store.set(&pack, Some(bytes).filter(|_| !is_missing));
+            site.store.set(&pack, (!is_missing).then_some(bytes));
             let Err(SavepointError::Damaged(why)) = location.restore(&newest, OldCluster::IsStopped).await
             else {
                 panic!("it was restored")

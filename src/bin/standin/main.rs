@@ -43,6 +43,7 @@ mod tasks;
 mod token;
 mod top;
 mod upgrade;
+mod walk_error;
 mod watch;
 mod what_if;
 

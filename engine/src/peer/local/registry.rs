@@ -73,7 +73,7 @@ impl LocalRegistry {
             let more = granted + LOCAL_ACTORS_GRANTED;
             (more <= MAX_LOCAL_ACTORS).then_some(more)
         };
-        let granted = self.granted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let granted = self.granted.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         granted.is_ok().then_some(LOCAL_ACTORS_GRANTED)
     }
 

@@ -55,7 +55,7 @@ pub(crate) enum Departure {
 impl Departure {
     fn intent(self) -> Option<Intent> {
         match self {
-            Self::Leave => Some(Intent::Restart).filter(|_| !made(Mistake::RestartCostsVote)),
+            Self::Leave => (!made(Mistake::RestartCostsVote)).then_some(Intent::Restart),
             Self::Drain | Self::OperatorDrain => Some(Intent::Removal),
             Self::Suspend => Some(Intent::Suspension),
             Self::End => None,
@@ -349,7 +349,7 @@ impl Shared {
             tokio::time::sleep(self.own.timing.heartbeat).await;
             if survivor.is_some() && survivor == self.own.incarnation() {
                 self.take_no_more_actors().await;
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }

@@ -84,7 +84,7 @@ impl Handler<Task> for Source {
             Task::Fill(bytes) => {
                 let mut random = Prng::new(bytes as u64);
                 self.0 = ByteBuf::from(vec![0; bytes]);
-                self.0.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&random.any().to_le_bytes()));
+                self.0.as_chunks_mut().0.fill_with(|| random.any().to_le_bytes());
             }
             Task::Change => self.0[..length / 1000].iter_mut().for_each(|byte| *byte = byte.wrapping_add(1)),
         }

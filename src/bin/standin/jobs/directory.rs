@@ -254,7 +254,7 @@ impl JobDirectory {
         let mut usage = DataUsage { bytes: 0, changed: SystemTime::UNIX_EPOCH };
         let roots = self.data.iter().flat_map(|dir| DATA_FILES.map(|name| dir.join(name)));
         let entries = roots.flat_map(|root| WalkDir::new(root).follow_root_links(false)).flatten();
-        for file in entries.filter_map(|entry| entry.metadata().ok()).filter(fs::Metadata::is_file) {
+        for file in entries.filter_map(|entry| entry.metadata().ok()).filter(walkdir::Metadata::is_file) {
             usage.bytes = usage.bytes.saturating_add(file.len());
             usage.changed = usage.changed.max(file.modified().unwrap_or(usage.changed));
         }

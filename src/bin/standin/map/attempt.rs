@@ -327,8 +327,7 @@ impl AttemptRunner {
             collected.add(&out, &out);
         }
         for entry in WalkDir::new(dir).min_depth(1).max_depth(1).sort_by_file_name() {
-            let Ok(entry) = entry.map_err(|e| collected.error = Some(format!("cannot read its output: {e}")))
-            else {
+            let Ok(entry) = entry.map_err(|e| collected.fail(&crate::walk_error::describe(&e))) else {
                 break;
             };
             let name = entry.file_name().to_string_lossy();

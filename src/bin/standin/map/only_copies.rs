@@ -6,11 +6,11 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde_bytes::ByteBuf;
 use walkdir::WalkDir;
+use walkdir::os::unix::MetadataExt;
 
 use super::attempt_dirs::{OUT_DIR, read_record, write_record};
 

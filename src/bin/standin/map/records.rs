@@ -362,8 +362,10 @@ mod tests {
             .for_each(|it| file.append(it).unwrap());
         let file = file.0.into_inner().unwrap();
         file.set_len(file.metadata().unwrap().len() - 1).unwrap();
-        let (arguments, mut sent) =
-            (RecordsArguments { dir: dir.path().into(), follow: false, partial: vec![] }, vec![]);
+        let (arguments, mut sent) = (
+            RecordsArguments { dir: dir.path().into(), follow: false, check: false, partial: vec![] },
+            vec![],
+        );
         arguments.send(TaskBitmap(vec![0b10]), &mut sent).unwrap();
         let expected = [output(0), ResultRecord::Failure(2), ResultRecord::Log(2, b"no".into())];
         assert_eq!(decode_all(&sent), expected.map(Some));

@@ -7,7 +7,7 @@ use csv::{ByteRecord, Reader, ReaderBuilder};
 use super::inputs::{BYTE_ORDER_MARK, InputList, TaskParameter, is_reserved, read_bounded, without_utf16};
 
 /// Of those that split the header, the last one that gives the most columns counts.
-const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+const DELIMITERS: [u8; 3] = *b",;\t";
 /// Each one becomes a variable of every task.
 const MAX_COLUMNS: usize = 1000;
 

@@ -14,6 +14,7 @@ use walkdir::WalkDir;
 
 use super::identity::TaskInput;
 use super::result::{CommandOutput, FileDetails, StoredOutput, TaskFile};
+use crate::walk_error;
 
 /// Every machine reads a whole result, so only this much standard output, and as much of files, is part of it.
 pub const INLINE_BYTES: u64 = 64 << 10;
@@ -126,18 +127,19 @@ impl FoundFiles {
         for entry in entries.sort_by_file_name() {
             let depth = entry.as_ref().map_or(usize::MAX, walkdir::DirEntry::depth);
             masks.retain(|(other, _)| *other < depth);
-            match entry.and_then(|entry| Ok((entry.metadata()?, entry.into_path()))) {
-                Ok((found, _)) if found.is_dir() => {
+            match entry.map(|entry| (fs::metadata(entry.path()), entry.into_path())) {
+                Ok((Ok(found), _)) if found.is_dir() => {
                     let withheld =
                         [0o070, 0o007].into_iter().filter(|class| found.mode() & class & 0o111 == 0);
                     masks.push((depth, !withheld.sum::<u32>()));
                 }
-                Ok((found, path)) if found.is_file() => {
+                Ok((Ok(found), path)) if found.is_file() => {
                     let file = FoundFile::new(path, base, &found);
                     let mode = masks.iter().fold(file.mode, |mode, (_, mask)| mode & mask);
                     self.files.push(FoundFile { mode, ..file });
                 }
-                Ok((_, path)) => self.omit(&path, base, "is no regular file"),
+                Ok((Ok(_), path)) => self.omit(&path, base, "is no regular file"),
+                Ok((Err(error), path)) => self.fail(&format!("{}: {error}", path.display())),
                 Err(error) => self.note_error(&error, base),
             }
         }
@@ -149,8 +151,13 @@ impl FoundFiles {
             Some((link, target)) => {
                 self.omit(link, base, &format!("is a broken or circular link to {}", target.display()));
             }
-            None => drop(self.error.get_or_insert_with(|| format!("cannot read its output: {error}"))),
+            None => self.fail(&walk_error::describe(error)),
         }
+    }
+
+    /// Records that the list is incomplete. The first reason is kept.
+    pub fn fail(&mut self, why: &str) {
+        self.error.get_or_insert_with(|| format!("cannot read its output: {why}"));
     }
 
     fn omit(&mut self, path: &Path, base: &Path, why: &str) {

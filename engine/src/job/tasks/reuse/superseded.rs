@@ -152,7 +152,7 @@ async fn needed_packs(
                 TaskResult::WithValues(result, added, _) => (result, added),
                 TaskResult::Failed(_) => continue,
             };
-            for payload in [Some(result).filter(|_| !superseded.contains(task)), added] {
+            for payload in [(!superseded.contains(task)).then_some(result), added] {
                 if let Some(Payload::Stored(value)) = payload {
                     needed.insert(value.key);
                 }

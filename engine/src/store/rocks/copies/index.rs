@@ -36,7 +36,7 @@ impl IndexedCopy {
 }
 
 /// Of an actor whose checkpoint is being replaced there are two.
-type CopyVersions = SmallVec<[IndexedCopy; 2]>;
+type CopyVersions = SmallVec<IndexedCopy, 2>;
 
 /// How much a bundle holds, and how much of that counts.
 #[derive(Default)]

@@ -138,7 +138,7 @@ impl FileArguments {
         let walk = |path| WalkDir::new(base.join(path)).follow_links(true).into_iter().filter_entry(is_input);
         let mut copied = BTreeMap::new();
         for entry in self.send.iter().flat_map(walk) {
-            let entry = entry.map_err(|e| format!("--send: {e}"))?;
+            let entry = entry.map_err(|e| format!("--send: {}", crate::walk_error::describe(&e)))?;
             let path = entry.path().strip_prefix(base).map_err(|e| format!("--send: {e}"))?;
             if !copied.contains_key(path) {
                 let failed = |e| format!("--send: cannot copy {} to {}: {e}", path.display(), copy.display());

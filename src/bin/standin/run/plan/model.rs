@@ -342,7 +342,7 @@ impl Model {
                     return Some(Err("a file of a later run was delivered"));
                 }
                 next.commands[me] = Progress::Done;
-                next.owner_has = next.owner_has.max(Some(run).filter(|_| role == RunRole::Owner));
+                next.owner_has = next.owner_has.max((role == RunRole::Owner).then_some(run));
                 let closed = if self.has(Rule::CleanupClosesOwnRun) {
                     followed.any_phase()
                 } else {
