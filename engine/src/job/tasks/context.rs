@@ -303,6 +303,12 @@ impl<T> Task<T> {
     /// the attempt's age, and to five minutes at most. [`Map::save_interval`](crate::job::Map::save_interval) replaces
     /// this budget. With more than 33 machines, the shortest interval grows to at most 1.5 seconds.
     ///
+    /// A machine's death costs the work of one such interval, or at most about two seconds with small progress. Add the
+    /// time between two calls, five times the duration of one replication, and, unless you use `force_save`, 50 times
+    /// that of one encoding.
+    ///
+    /// Progress must own its data. To save several variables without cloning them for a skipped call, use `save_with`.
+    ///
     /// # Errors
     /// Fails if the task should stop, as [`Task::check`] does; the progress is saved first. Also fails if `progress`
     /// cannot be encoded, or contains a handle from this attempt's [`Task::store`].
@@ -443,6 +449,8 @@ impl<T> Task<T> {
 impl<T: Serialize + DeserializeOwned> Task<T> {
     /// Adds a task to this stage, unless the stage already has one with an equal input. This takes effect together
     /// with this task's result, so a task that fails adds nothing.
+    ///
+    /// The results of added tasks follow the initial ones, in an order that differs between runs.
     ///
     /// [Saved progress](Task::save) includes the inputs that were added since [`Task::restore`], so a resumed attempt
     /// must skip those calls or pass equal inputs. Once such an input has a handle from [`Task::store`], later progress

@@ -96,6 +96,10 @@ impl Job {
     ///
     /// Threads are not reused between long tasks, so keep an expensive value in a `OnceLock`, not in a thread-local.
     ///
+    /// A result or a loop's state that cannot be deserialized again is rejected. For saved progress and stored values
+    /// above 64 KiB, a type's own checks may fail only on reading. An `untagged` enum is read as the first variant that
+    /// fits.
+    ///
     /// ```
     /// # use standin_engine as standin;
     /// # use standin::job::{self, Job};

@@ -58,6 +58,8 @@ impl<R: DeserializeOwned> Map<R> {
     /// processes too, or if the attempts ran for very different times. It is 1 lower if the cluster cannot lose another
     /// machine. Saved progress resets the count.
     ///
+    /// A machine that crashes twice within ten minutes runs fewer tasks, for up to an hour.
+    ///
     /// - A crash is a death within 10 seconds of the task's start, or one after which the process restarts on its disk.
     ///   Separating the task from its neighbours takes up to three crashes. The task fails 30 seconds after its last
     ///   one. A resume within that time runs it once more, for at most 4 further crashes.
