@@ -303,6 +303,8 @@ impl Job {
     /// waits indefinitely for a process that is up. When it returns, this process has left the cluster, so `main`
     /// should return. With automatic recovery, it first waits until a savepoint contains the result.
     ///
+    /// After a minute, the wait for another process is reported as a blocker.
+    ///
     /// # Errors
     /// - [`JobError::Failed`] if the job failed first.
     /// - [`JobError::Signal`], [`JobError::Drained`] or [`JobError::Call`] if this process stopped taking part before

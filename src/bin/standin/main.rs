@@ -115,6 +115,12 @@ enum Subcommands {
         every: Duration,
     },
     /// Show the progress of a job's stages, why they are blocked, and their last errors, or show one task.
+    ///
+    /// The rate is the stage's average so far, so the time left is inaccurate if tasks differ in length or machines
+    /// join.
+    ///
+    /// If the task scheduler does not reply within a second, as during a failover, the last known figures appear with
+    /// their age.
     Tasks {
         #[command(flatten)]
         query: task_record::TaskQuery,

@@ -39,6 +39,8 @@ const SAVEPOINTS_PER_RUN: u32 = 16;
 /// Simulated time jumps ahead whenever all tasks are waiting, so only computation takes real time. When a fault has
 /// lasted 40 s and holds up the job, the clocks skip to its last seconds, as if all machines were suspended.
 ///
+/// Blocking tasks take no simulated time, so a fault can interrupt only `run_async` tasks.
+///
 /// Tasks can fail too: they can return errors, panic, hang, or fail on one machine only. To simulate an abort or
 /// running out of memory, call [`kill`](super::Process::kill) on [`Process::current`](super::Process::current). The
 /// trial replaces that machine, and keeps the disk only if the cluster could not tolerate its loss.

@@ -223,6 +223,9 @@ impl Job {
     /// Has the effect of the setting `drop-superseded`: each stage or loop that the program starts from now on deletes
     /// the results and stored values of its earlier versions that it does not reuse. That includes those from before a
     /// call of [`Job::revise`], so a rollback to them fails with an error.
+    ///
+    /// If earlier runs have used a name more than once, only redone results are deleted. Otherwise the first use of the
+    /// name deletes all results that it does not take.
     pub fn drop_superseded(&self) {
         self.inner.resume.drops_superseded.store(true, Ordering::Relaxed);
     }
