@@ -143,6 +143,8 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// Decodes state that was written by an older version of this kind, or by a newer one up to
     /// [`Actor::READS_UP_TO`].
     ///
+    /// An actor whose state no peer can read waits, and `standin status` says why.
+    ///
     /// # Errors
     /// The default implementation returns an error for every version.
     fn migrate(old_version: u32, _bytes: &[u8]) -> Result<Self, MigrateError> {
@@ -154,6 +156,12 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// Before a checkpoint is committed, the library verifies that [`Actor::decode`] can read it. A small state is
     /// verified every time. A large state is verified when it contains a structure that no earlier state had, and
     /// occasionally otherwise. A state that cannot be decoded is treated as an encoding error.
+    ///
+    /// If a state cannot be decoded, the last good checkpoint stays. serde cannot read 128-bit integers under `tag`,
+    /// `untagged` or `flatten`, or lists nested more than 1,023 levels deep.
+    ///
+    /// A checkpoint needs memory for the serialized state, and for a second instance while it is verified. From 256
+    /// KiB, checkpoints are incremental: only the changed parts are written and sent.
     ///
     /// # Errors
     /// Returns the codec's error. The actor keeps running, callers that are waiting for the checkpoint get an error,

@@ -432,6 +432,9 @@ impl Builder {
     /// Actors run on the calling tokio runtime. Raft, leases and disk I/O run on a separate runtime, which has one
     /// worker thread for every two CPU cores, with a minimum of one and a maximum of four.
     ///
+    /// The peer fails if the calling runtime shuts down. Large states are processed on other threads, so neither a
+    /// blocking handler nor a large state delays a heartbeat.
+    ///
     /// # Errors
     /// Returns a [`StartError`] that explains what to change.
     pub async fn start(self) -> Result<Peer, StartError> {
