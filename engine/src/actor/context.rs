@@ -290,6 +290,9 @@ impl<A: Actor> Context<A> {
     /// Watches are stored in checkpoints, and a restored actor is notified of the changes since its checkpoint. For a
     /// kind without checkpoints, the watch is lost when this activation ends.
     ///
+    /// If you recreate a watched actor and watch it again, you first get `Stopped` for the old one, unless you have
+    /// called `unwatch`.
+    ///
     /// If this peer has not yet learned of the other actor's creation, the watch starts once it has. The watch then
     /// reports changes relative to that point, which is not durable until a later checkpoint. If another peer has just
     /// recreated the actor, this peer may still know only the old one. The watch then ends with `Stopped`, and you can

@@ -54,6 +54,9 @@ pub enum Outbox {
     /// order between different receivers may change, unless the actor has had more than 16,384 receivers, was created
     /// with another policy, or was created before the upgrade to 0.1.2 was finalized.
     ///
+    /// The order in which timers fire among messages must not matter either. An actor that forwards the running total
+    /// of one sender can be eager, and so can one that waits for all inputs of a round and then sends in a fixed order.
+    ///
     /// In a cluster with savepoints, messages that follow a session's message wait for a checkpoint.
     ///
     /// While it catches up, the actor can also receive responses to messages that it has not yet sent again. MillWheel
@@ -72,6 +75,15 @@ pub enum FailoverPolicy {
     /// After the home node has been unavailable for the given time, another peer restores the actor from its newest
     /// checkpoint. Of the peers that have registered the kind, the one that runs the fewest actors is chosen. When the
     /// home node returns, the actor moves back with its current state.
+    ///
+    /// The choice of the peer ignores zones. If that peer fails too, the actor returns home if it can, and otherwise
+    /// fails over again.
+    ///
+    /// A home reclaims up to 256 actors at a time. The temporary host handles queued messages for up to a second,
+    /// writes a final checkpoint, and hands the actor over.
+    ///
+    /// The events `TakenOver` and `HandedOver` report these changes. The new host also emits `ActorRecovered` after a
+    /// failure, or `ActorMoved` after a handover.
     StandIn {
         /// The delay before failover, measured from when the home node was marked down or left. It has millisecond
         /// resolution and is capped at about 49 days. The delay restarts when a new Raft leader is elected.

@@ -14,6 +14,9 @@ impl Builder {
     /// Use three stable machines, or at least two. If there is only one, it is the sole voter, and the cluster stops
     /// when it fails.
     ///
+    /// With an even number of stable machines, one other machine votes. A stable machine no longer counts once it has
+    /// left or has been down for a minute. When the last one leaves, all members vote again.
+    ///
     /// This method sets the reserved [label](Builder::label) `standin.stable`.
     #[must_use]
     pub fn stable(mut self, yes: bool) -> Self {

@@ -36,6 +36,9 @@ use crate::util::collections::CollectMap;
 /// submits the same messages again. Receivers recognize the messages that had already arrived, and return the original
 /// replies.
 ///
+/// For example, store `session.newest()` between two calls, and resume with that number plus one. Read-only and
+/// deferred calls have no numbers, so they are handled again if they are repeated.
+///
 /// Each receiver keeps the most recent reply. It also keeps the small replies to the newest
 /// [`MESSAGES_KEPT_PER_SENDER`](crate::limits::MESSAGES_KEPT_PER_SENDER) (16) messages, as long as the replies for all
 /// its sessions fit into [`MAX_REPLIES_BYTES`](crate::limits::MAX_REPLIES_BYTES). A request for any other reply fails
