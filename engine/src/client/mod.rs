@@ -78,6 +78,24 @@ pub enum ConnectError {
 /// becomes unavailable, the client fails over to another one. Until a call's deadline, it retries the call if the
 /// message was definitely not executed, is read-only ([`Message::READS`]), or is deduplicated by the actor
 /// ([`Message::REPLIES_LATER`]).
+///
+/// A call to an actor whose host the client cannot reach goes through another peer.
+///
+/// # Limits
+///
+/// | resource | limit |
+/// |---|---|
+/// | calls in flight from one client | 256; further calls wait in the client |
+/// | replies that one client has not read | 4 MiB |
+/// | clients of one peer | 4,096, of which 3,072 may share a certificate name |
+/// | calls in flight from all clients of one peer | 16,384, or 64 MiB including their replies |
+/// | deferred and JSON calls, counted separately | 4,096 from one client; 16,384 or 64 MiB from all clients of a peer |
+/// | session messages in flight from one client | 128 batches; further messages wait in the client |
+/// | a session whose client has stopped sending keepalives | expires after one hour |
+/// | an actor's mailbox | clients can fill 75%; the rest is reserved for messages from within the cluster |
+///
+/// In total, clients can use one thread of a peer and about 200 MiB of its memory, and another 128 MiB for calls that
+/// wait for deferred replies.
 #[derive(Clone)]
 pub struct Client {
     caller: Arc<ClientCore>,
