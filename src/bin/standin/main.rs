@@ -95,18 +95,32 @@ enum Subcommands {
     #[command(hide = true)]
     PythonPeer(python::PythonArguments),
     /// List or delete the jobs that have data on this machine.
+    ///
+    /// With --json, the output has `jobs`, each with `name`, `program`, `state`, `age_ms`, `bytes`, `directory` and
+    /// `resume`.
     Jobs(jobs::JobsArguments),
     /// Stop a job on all machines. It keeps its finished work, and can be resumed.
+    ///
+    /// With --json, the output has `cancelled`, which is true.
     Cancel {
         #[command(flatten)]
         access: Access,
     },
     /// Show each machine's state and the effect of losing it.
+    ///
+    /// The exit status is 4 if an actor waits, has failed or is lost, a member or link is impaired, a process is
+    /// blocked, savepoints fail, or the peer holds no lease. Otherwise it is 3 if the loss of some machine would cost
+    /// an actor or the majority.
+    ///
+    /// With --json, the output has the fields of `standin::report::Report`, and `headline`. `job` and `savepoints` are
+    /// absent if the peer has no job or no savepoint location. If `job_is_stale`, `job` is absent or `job_age_ms` old.
     Status {
         #[command(flatten)]
         access: Access,
     },
     /// Show live cluster status and recent events. Prints once if the output is not a terminal.
+    ///
+    /// When it prints once, it exits like `standin status`. With --json, each line has the fields of that command.
     Top {
         #[command(flatten)]
         access: Access,
@@ -121,6 +135,12 @@ enum Subcommands {
     ///
     /// If the task scheduler does not reply within a second, as during a failover, the last known figures appear with
     /// their age.
+    ///
+    /// The exit status is 4 if the job's progress is unknown.
+    ///
+    /// With --json, the output has the fields of `standin::report::JobReport`; `is_stale`, which is true if they are
+    /// outdated or missing; and `age_ms`, or `failure` for a job that has ended. With an index, it has `tasks`, a list
+    /// of `TaskReport`, and `is_stale`.
     Tasks {
         #[command(flatten)]
         query: task_record::TaskQuery,
@@ -128,6 +148,12 @@ enum Subcommands {
         access: Access,
     },
     /// List actors with their state and location.
+    ///
+    /// The exit status is 4 if a listed actor is not running or is on an impaired member, or if the peer holds no
+    /// lease.
+    ///
+    /// With --json, the output has `actors`, a list of `standin::report::ActorReport`; `more`, which is true if the
+    /// list is truncated; and `stale`, which is true if the peer holds no lease.
     Actors {
         /// Kind and key, where * matches any text, as in 'segment/*'.
         #[arg(default_value = "*")]
@@ -139,6 +165,9 @@ enum Subcommands {
         access: Access,
     },
     /// Print the events that one peer has recorded.
+    ///
+    /// With --json, the output has `events`, a list of `standin::report::PastEvent`, each with `time` and `text`. With
+    /// --follow too, each line is one object.
     Events {
         /// Omit events that are older than this, such as 1h or 10min.
         #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -150,6 +179,13 @@ enum Subcommands {
         access: Access,
     },
     /// Predict the effect of losing or restarting several machines together. Changes nothing.
+    ///
+    /// The exit status is 3 if losing these machines would cost an actor or the majority (with --restart, the
+    /// majority), or if the peer holds no lease. Otherwise, without --restart, it is 4 if actors would wait for these
+    /// machines.
+    ///
+    /// With --json, the output has `nodes`; `if_they_die` and `if_they_restart`, each a `standin::report::DeathCost`;
+    /// and `unsaved_task_ms`, which is null if it is unknown.
     WhatIf {
         /// The node ids of the machines.
         #[arg(required = true, value_name = "NODE_ID")]
@@ -161,6 +197,10 @@ enum Subcommands {
         access: Access,
     },
     /// Move a machine's actors to other peers and stop its peer.
+    ///
+    /// The exit status is also 1 if the peer has left, but an actor's latest changes are lost.
+    ///
+    /// With --json, the output has `drained`, with the node id.
     Drain {
         /// The machine's node id. Defaults to the node id in your peer certificate or, with a token, to the local peer.
         node: Option<NodeId>,
@@ -171,6 +211,8 @@ enum Subcommands {
         access: Access,
     },
     /// Remove a machine permanently, and give its actors a new home.
+    ///
+    /// With --json, the output has `forgotten`, with the node id.
     Forget {
         /// The machine's node id.
         node: NodeId,
@@ -178,6 +220,12 @@ enum Subcommands {
         access: Access,
     },
     /// Show each member's release and program, and the next step of a rolling upgrade.
+    ///
+    /// The exit status is 4 if a member blocks an upgrade that has begun, or if its state is unknown.
+    ///
+    /// With --json, the output has the fields of `standin::report::UpgradeReport`; `step` (`settled`, `blocked`,
+    /// `ready`, `rolled_back` or `unknown`); `headline`; `advice`, a list of sentences; and `members`, each with
+    /// `state` and the fields of `SoftwareReport`.
     Upgrade(upgrade::UpgradeArguments),
     /// Take, list, verify and restore savepoints of the whole cluster.
     #[command(subcommand)]
@@ -192,6 +240,8 @@ enum Subcommands {
     #[command(subcommand)]
     Cert(cert::Cert),
     /// Send one message to one actor, and print its reply.
+    ///
+    /// With --json, the output is the reply.
     Ask {
         /// The actor's kind and key, such as counter/apples.
         actor: String,

@@ -21,6 +21,8 @@ pub enum RescueCommand {
         folder: PathBuf,
     },
     /// List the actors that will be missing, and turn the exports into a savepoint to start a new cluster from.
+    ///
+    /// The exit status is 1 if nothing was written because data would be lost.
     Finish {
         /// The directory with the exports of all survivors.
         folder: PathBuf,

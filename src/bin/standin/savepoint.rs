@@ -18,6 +18,8 @@ const LATEST: &str = "latest";
 #[derive(Subcommand)]
 pub enum SavepointCommand {
     /// Take a savepoint of a running cluster, and wait until it is complete. It is kept until you delete it.
+    ///
+    /// With --json, the output has `taken`, with the savepoint's name.
     Take {
         /// Deadline for the savepoint, such as 10m.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
@@ -26,11 +28,18 @@ pub enum SavepointCommand {
         access: Access,
     },
     /// List the savepoints in a location, newest first.
+    ///
+    /// The exit status is 4 if there is no savepoint, or if `latest` is unusable.
+    ///
+    /// With --json, the output has `location` and `savepoints`, each with `name`, `taken_at` (RFC 3339), `generation`,
+    /// `actors`, `lost_actors`, `bytes`, `problem`, `is_superseded` and `is_kept`.
     List {
         #[command(flatten)]
         store: LocationArguments,
     },
     /// Keep a savepoint until you delete it. Otherwise only the newest three are kept.
+    ///
+    /// With --json, the output has `kept`, with the savepoint's name.
     Keep {
         /// A name from `standin savepoint list`, or `latest`.
         ///
@@ -43,6 +52,8 @@ pub enum SavepointCommand {
     /// Delete a savepoint that no recovery needs.
     ///
     /// A savepoint is kept if it is being read, was restored last, or may be the one from which a recovery starts.
+    ///
+    /// With --json, the output has `deleted`, with the savepoint's name.
     Delete {
         /// A name from `standin savepoint list`.
         name: String,
@@ -50,6 +61,10 @@ pub enum SavepointCommand {
         store: LocationArguments,
     },
     /// Download a savepoint and check all of its data.
+    ///
+    /// The exit status is 4 if a part of the savepoint is missing or corrupt.
+    ///
+    /// With --json, the output has `name`, `is_intact`, and `problem`, which may be null.
     Verify {
         /// A name from `standin savepoint list`, or `latest`.
         ///
@@ -61,6 +76,9 @@ pub enum SavepointCommand {
         store: LocationArguments,
     },
     /// Replace the current cluster with one that starts from a savepoint. All changes since then are lost.
+    ///
+    /// With --json, the output has `restored`, with the savepoint's name, and `location`, from which the next cluster
+    /// starts.
     Restore {
         /// A name from `standin savepoint list`, or `latest`.
         ///

@@ -25,6 +25,10 @@ pub struct UpgradeArguments {
 #[derive(Subcommand)]
 enum UpgradeAction {
     /// Commit to the version that the members run. Older releases and programs can then no longer join.
+    ///
+    /// The exit status is 1 if a member is down or runs an older version, or if no leader has answered.
+    ///
+    /// With --json, the output has `finalized`, which is true.
     Finalize {
         #[command(flatten)]
         access: Access,

@@ -34,6 +34,8 @@ enum JobsAction {
     /// Delete the data and the stored results of jobs. A running job is never deleted.
     ///
     /// The exit status is 1 if one of the named jobs is kept.
+    ///
+    /// With --json, the output has `deleted`, a list of jobs as in `standin jobs`, and `dry_run`.
     Delete(JobDeletion),
 }
 
