@@ -382,6 +382,11 @@ class Job:
         A finished scope is reused or computed again as a whole. It belongs to its `name`, its arguments, and every
         value that the function reaches, except for the variables in `ignore`. The function must not change those
         values. It runs again if a file that it has read or a directory that it has listed has changed.
+
+        That includes the values that the functions of its stages reach, and the files that their tasks have read. A
+        failure that the scope has handled is only reported, and so is a change of the working directory's list, unless
+        a pattern such as `*.csv` has selected from it. The stages of an unfinished scope keep their tasks after any
+        edit, unless a run has several scopes of its name.
         """
         check_function(function)
         bound = functools.partial(function, *arguments)
