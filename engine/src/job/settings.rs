@@ -49,6 +49,23 @@ const ABOUT: &str = "Runs one process of a job. Start the same program on every 
 /// A program can also pass `Settings::default()`, or set fields itself. The fields then take the place of the command
 /// line: the environment and the file supply those that are not set.
 ///
+/// `STANDIN_TOKEN` overrides `token-file` and `STANDIN_TOKEN_FILE`, but not `--job-token-file`. Setting both a token
+/// and `identity` is an error, except that `--identity` overrides a token in the environment. Whitespace and quotes
+/// around a value are ignored. An empty value counts as unset, but an empty `STANDIN_TOKEN` is an error unless
+/// `token-file` or `identity` is set.
+///
+/// Contacts are resolved repeatedly, and other addresses once. Startup waits until one contact resolves: indefinitely
+/// if `peers` is above 1, and otherwise for 10 seconds. If `peers` is above 1, a host name other than `localhost` that
+/// results in an advertised loopback address is an error with a token, and a warning with `identity`.
+///
+/// A machine with another `timing` than its cluster is rejected, unless it sets `node` or `identity` but not `timing`.
+/// The default of `leave-within` grows in proportion to the lease and the heartbeat interval.
+///
+/// A leading `~` or `$HOME` in a path is expanded, and any other variable is an error, unless the path exists as
+/// written. A variable in a `savepoints` URL is an error too, unless that exact URL has savepoints. Paths are resolved
+/// once, so the program may change its working directory later. A recovery runs `main` again in the directory in which
+/// `Job::start` was called.
+///
 /// The file is the one that `--settings` or `STANDIN_SETTINGS` names, and by default `standin.toml` in the working
 /// directory. It may be encoded in UTF-8 or UTF-16, with or without a byte-order mark, and with any line endings.
 /// Relative paths in the file are resolved against the file's directory.
@@ -63,6 +80,12 @@ const ABOUT: &str = "Runs one process of a job. Start the same program on every 
 /// If there is no token, and none of `identity`, `data-dir`, `contacts`, `listen`, `advertise`, `node`, `clients` and
 /// `savepoints` is set, the process joins a development cluster. That cluster consists of `peers` processes of the same
 /// program that the same user runs on this machine with the same arguments.
+///
+/// A rebuilt program can replace one of those processes. Until the cluster is first full, a process with other
+/// arguments joins with a warning. Later, it starts a separate cluster, unless `ignore-arguments` is set. The name of a
+/// symbolic link to the executable counts as an argument. A process with another working directory joins with a
+/// warning. The processes use consecutive ports for `http`, and free loopback ports for clients, unless `clients` is
+/// `off`. If `--settings` names a file that sets nothing, startup fails instead of using a development cluster.
 ///
 /// A program that has its own arguments can embed these settings with clap:
 ///

@@ -37,6 +37,10 @@ impl Job {
     /// pending job calls in `main` return an error. A second signal, or a signal after [`Job::finish`], exits the
     /// process.
     ///
+    /// A drain in progress keeps its own deadline. A second signal also exits a process with PID 1. Two SIGTERMs within
+    /// half a second count as one, because `timeout` and Slurm send duplicates. If the peer has already stopped without
+    /// `finish`, the first signal exits the process after 5 seconds.
+    ///
     /// If the program has no `tracing` subscriber, the library's warnings and errors are printed on standard error. A
     /// panic inside the library exits the process with status 1, so that its supervisor restarts it.
     ///
