@@ -84,6 +84,16 @@ use crate::util::lock::lock;
 /// A handle to a running peer, through which a program uses the cluster. Clones refer to the same peer.
 ///
 /// Dropping the last handle does not stop the peer. Call [`Peer::shutdown`] or [`Peer::leave`] to stop it.
+///
+/// # Logging
+///
+/// The library calls the `tracing` subscriber on a dedicated thread. Up to 8 MiB of events wait for it, and later ones
+/// are dropped. A thread of your program waits up to 50 ms for a message of the library, and not at all while the log
+/// is behind. A blocked log delays the exit by a few seconds. Line breaks, control characters and bidirectional
+/// overrides are escaped, so an actor key or an error text cannot forge a line.
+///
+/// This does not cover your own log statements, span events, quinn's `debug` and `trace` events on your threads, or the
+/// message that Rust prints for a panic.
 #[derive(Clone)]
 pub struct Peer {
     pub(crate) shared: Arc<Shared>,
