@@ -323,6 +323,16 @@ class Job:
         - `key`: returns what identifies an input, if inputs differ between processes in irrelevant parts. So does a
           deep copy of a SciPy distribution, unless it has a `random_state`.
         - `ignore`: the names of the function's variables or attributes that affect no result.
+
+        Tasks run in workers, which are separate interpreters. A worker serves all stages that have the same
+        `initializer`, `initargs` and `cores`. It flushes its open files before it returns a result, unless it has
+        further threads. Log handlers other than files and standard streams become one for standard error. A worker ends
+        with its stage if it has GPUs, or if the script itself defines the initializer, and then has 10 seconds for its
+        exit handlers.
+
+        A worker is replaced after two exceptions in a row, a `MemoryError`, an error of CUDA, or a failed task that has
+        left a subprocess or a thread. It is also replaced after a leak: its memory has doubled, and has grown by 300
+        MB, beyond what the first task of each stage and the largest single step have needed.
         """
         results: dict[int, R] = {}
         with self._start_stage(function, inputs, options, retry_failed) as outcomes:

@@ -136,6 +136,9 @@ enum Subcommands {
     /// If the task scheduler does not reply within a second, as during a failover, the last known figures appear with
     /// their age.
     ///
+    /// A task has a record of its last eight attempts while it runs for more than a second, and keeps it if an attempt
+    /// has failed, lost its process, or taken at least 10 seconds. The oldest records are dropped first.
+    ///
     /// The exit status is 4 if the job's progress is unknown.
     ///
     /// With --json, the output has the fields of `standin::report::JobReport`; `is_stale`, which is true if they are
