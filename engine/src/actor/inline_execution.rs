@@ -3,6 +3,8 @@
 //! Two switches of tasks, and often the wake of a thread, cost more than most handlers do. So a caller that finds an
 //! actor idle, whose handlers have been quick so far, lends it its thread, as `dispatch_sync` of Apple's libdispatch
 //! does. What takes longer, and whatever is no message, is for the actor's own task.
+//!
+//! A handler that runs inline checks the lease as usual.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -1,4 +1,6 @@
 //! Where a reference found its actor, for its next message.
+//!
+//! The location is valid until a log entry invalidates it.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};

@@ -3,6 +3,8 @@
 //! Another thread that is to do something small must be woken first, which takes longer than most such things do. So a
 //! task that was woken [at once](at_once) is done by the thread that woke it, unless somebody is at it already. (Flat
 //! combining, Hendler, Incze, Shavit and Tzafrir, 2010, is this for many who ask at the same time.)
+//!
+//! The transport uses this to send outgoing packets from the calling thread if there is nothing to batch.
 
 use futures_util::task::AtomicWaker;
 use smallvec::SmallVec;

@@ -7,6 +7,10 @@
 //! receiver's state is there exactly once, whichever of the two goes back to a checkpoint, however often.
 //!
 //! This is MillWheel's scheme (Akidau et al., VLDB 2013), with the peers' checkpoints in place of its store.
+//!
+//! Senders and receivers are identified by their name and the log index of their creation, so a recreated actor has no
+//! history. An unknown sender is either new or stopped, and the receiver asks the actor directory which. This is safe
+//! because the receiver forgets a sender only after its own peer has applied the stop.
 
 mod inbox;
 mod outbox;

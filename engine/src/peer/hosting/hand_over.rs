@@ -3,6 +3,9 @@
 //! Whoever runs an actor ends its activation for good, after the message at hand and with a last checkpoint; only
 //! then it asks the log to let another go on. So nothing is undone, and callers see a pause. It is the home that
 //! asks, for a few at a time: it knows how fast it can restore them.
+//!
+//! Before that checkpoint, the actor handles its queued messages for at most one second. If its state cannot be saved,
+//! the actor stays on this peer.
 
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
