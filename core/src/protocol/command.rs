@@ -1,4 +1,11 @@
 //! What goes into the Raft log, and what applying it answers.
+//!
+//! A proposal can be delayed or repeated, so a command that stops, deletes or reassigns something carries its
+//! precondition. That is an actor's life (the index of its creation) or epoch, a checkpoint's number, a member's
+//! incarnation, a session's generation, or the leader's term.
+//!
+//! Below log level 6, a late report of a missing copy can remove a holder whose copy has been repaired since. The copy
+//! is not deleted, and the disk registers it again.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

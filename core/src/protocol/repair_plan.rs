@@ -1,4 +1,7 @@
 //! Finds the checkpoints that lack copies, ranks them by risk, and chooses the disks for their new copies.
+//!
+//! The checkpoints with the fewest remaining copies come first, then those that a savepoint has, and last those whose
+//! holders do not answer. A value's new copy goes to the emptiest disk, unless the value has at most one copy left.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,8 @@
 //!
 //! A checkpoint waits at every disk that should get a copy. Each disk takes batches as far as its own window allows, so
 //! a slow disk delays no other. A copy in flight counts as made, and moves its checkpoint back at the other disks.
+//!
+//! The window of a disk is 32 MiB.
 
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};

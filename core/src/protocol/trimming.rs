@@ -2,6 +2,9 @@
 //!
 //! A disk deletes a copy that the log does not list. A delayed report of that copy must not list it again, so every
 //! report names the last trim that its sender knew, and is refused after a later one.
+//!
+//! The leader trims after 60 leases without a change of members. It removes the copies on the fullest disks, and leaves
+//! at least two.
 
 use std::collections::BTreeSet;
 

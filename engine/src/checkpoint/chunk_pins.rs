@@ -1,4 +1,7 @@
 //! The chunks on this disk, and who is at them.
+//!
+//! Chunks belong to one actor, and none is collected during an operation on that actor's chunks. A holder thus keeps a
+//! chunk that it has reported as present until the new manifest is stored.
 
 use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};

@@ -1,4 +1,7 @@
 //! Back from a checkpoint: the nearest valid copy, in parts from several holders where none has it all.
+//!
+//! A state of 32 MiB or more is read from several holders concurrently (`stripes`). The host stores its own copy of a
+//! large state from memory (`incoming`).
 
 use bytes::Bytes;
 use futures_util::StreamExt;

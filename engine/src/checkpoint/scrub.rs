@@ -6,6 +6,8 @@
 //!
 //! A pass first drops the store's caches. Recent copies that are still in the write-ahead log are verified in memory
 //! only.
+//!
+//! An I/O error does not show that a copy is gone, so it removes no holder either.
 
 use futures_util::StreamExt;
 use std::io;

@@ -1,6 +1,9 @@
 //! Checkpoint copies on the disk. Long ones lie alone, their bytes apart from their names. Short ones lie in bundles:
 //! an index in memory tells where, and the bundle goes when nothing in it counts any more. That a copy was removed is
 //! not written down: one whose bundle is still there comes back when the store is opened again, and is removed again.
+//!
+//! Copies below 4 KiB that arrive together share a bundle, which RocksDB writes, compacts and deletes as one value. The
+//! index takes 60 to 80 bytes per copy. Sparse bundles are rewritten, as in a log-structured file system.
 
 mod bundle;
 mod index;

@@ -2,6 +2,8 @@
 //!
 //! RocksDB frees deleted data only when further writes cause a compaction, and a job that waits for space writes
 //! nothing.
+//!
+//! A column is therefore compacted when deleted values have released a quarter of it.
 
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
