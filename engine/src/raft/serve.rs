@@ -1,4 +1,7 @@
 //! The receiving half of Raft's network.
+//!
+//! In openraft 0.10.0-alpha.37, which standin 0.1.1 and earlier use, a follower can acknowledge a snapshot before the
+//! entries that it covers are on disk. This module guards against that.
 
 use futures_util::{StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendError, VoteResponse};

@@ -1,4 +1,7 @@
 //! The state machine: applies committed entries to the [`State`] that everybody reads.
+//!
+//! In openraft 0.10.0-alpha.37, which standin 0.1.1 and earlier use, a follower can apply entries before an earlier
+//! snapshot that it has accepted. This module guards against that.
 
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;

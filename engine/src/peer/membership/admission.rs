@@ -1,4 +1,9 @@
 //! Admission: how contacts and the leader answer a process that asks for its node id.
+//!
+//! A repeated request is recognized by its nonce.
+//!
+//! A retired disk stops voting before it leaves the Raft configuration. The leader therefore replaces a voter's disk
+//! only if the other voters that have answered within three heartbeats form a majority.
 
 use std::sync::Arc;
 use std::time::Duration;
