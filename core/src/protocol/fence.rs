@@ -4,6 +4,8 @@
 //! actors for one fence lease after it has *sent* a request that showed its generation to be the newest. The process
 //! that creates the next record waits longer than that after it has *seen* its record. So the old generation has
 //! stopped before the new one starts, even if the two cannot reach each other.
+//!
+//! Every peer reads the records twelve times per fence lease.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Turns the state of a savepoint into the first state of a new generation.
+//!
+//! The founder stores that state as a snapshot in which it is the only voter. The only holder of each checkpoint is a
+//! reserved Raft id that stands for the savepoint, until a newer savepoint finds all copies on disks. Each generation
+//! starts 2⁴⁰ log indexes after the one before, so epochs, Raft ids and session numbers never repeat.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,7 @@
 //! Reads ranges of values without loading the rest: from the cache, from this disk, or from any other holder.
+//!
+//! The readers of a large range form a tree, so that a holder does not send it to every machine. A value that only a
+//! savepoint has is downloaded by one peer for all its readers.
 
 use bytes::Bytes;
 use futures_util::StreamExt;

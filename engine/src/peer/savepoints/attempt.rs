@@ -1,4 +1,11 @@
 //! How the leader takes one savepoint.
+//!
+//! 1. It commits `BeginSavepoint`.
+//! 2. It reuses the parts that are in the store, and orders the remaining checkpoints from idle holders
+//!    (`protocol/upload_plan`). `archive/pace` keeps their uploads from delaying heartbeats.
+//! 3. It uploads the state, checks that all packs are stored, writes the head that lists them, and checks that no later
+//!    generation exists.
+//! 4. It commits `EndSavepoint`, and deletes what is no longer needed.
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;

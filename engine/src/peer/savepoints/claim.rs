@@ -1,4 +1,11 @@
 //! How a process without a disk of the newest generation claims the next one, and prepares its first state.
+//!
+//! It claims if the heartbeat object has not changed for `recover-after`, or if the newest record is *closed*. A manual
+//! restore writes a closed record, and so does the leader when an actor has been lost for `recover-after`.
+//!
+//! The leader rewrites the heartbeat object. Without a leader, each voter does so while a majority of the voters
+//! answers it and has working disks. An unchanged heartbeat counts only if the waiting process was not frozen and can
+//! write a probe object, because a store that rejects writes silences a healthy leader too.
 
 use std::io;
 

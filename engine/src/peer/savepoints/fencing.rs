@@ -1,4 +1,8 @@
 //! Follows the generations of the location. `protocol/fence` has the rules.
+//!
+//! A peer that cannot read the store keeps sending heartbeats to the leader, so that no new machine takes its name. It
+//! gives up its ordinary lease only if the leader can reach the store. A leader that cannot reach the store, or whose
+//! writes keep failing, transfers its leadership.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! How the leader gets the checkpoints of a savepoint into the store: it reuses the parts that are there already, and
 //! orders the rest from their holders.
+//!
+//! Values, small states and each large state get separate parts, so that changing data leaves no holes among lasting
+//! data. Small parts are normally not shared, so that small files do not accumulate.
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
