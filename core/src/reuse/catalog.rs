@@ -2,6 +2,13 @@
 //!
 //! A result or a task's progress is identified by the stage that has computed it, its *origin*, and has one *holder*:
 //! the last stage that has taken it. It is found under the parameters and the input that it has there.
+//!
+//! It is found only once in a run. A stage that has only passed results on is deleted.
+//!
+//! Earlier stages with the same parameters come first, and among them those with the same code. Stages with additional
+//! or missing parameters match only if they agree with each other, and if no run has had both kinds. A parameter that
+//! takes the place of another with a different value is a change. A result precedes any progress. Equal inputs keep
+//! their order, because a task can read its index.
 
 use rangemap::RangeMap;
 use std::cmp::Reverse;

@@ -1,4 +1,8 @@
 //! What a stage with declared parameters stores about itself. All of this is a stored format.
+//!
+//! The key of such a stage is `FAMILY.RUN.COUNT.RETRY`, where the family identifies its scope, name and revision. Its
+//! record has the digests of its parameters and code, a reference to those of its inputs, and ranges of inherited
+//! results. Only a small record is part of the scheduler's state.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -3,6 +3,8 @@
 //! A task that needs fewer neighbours waits for the emptiest process, which meanwhile gets no new tasks of that stage.
 //! After two crashes, it gets none of other stages either, unless its running tasks take so long that they may be
 //! waiting.
+//!
+//! Among the next 128 tasks, a process first gets those whose input values are mostly on its own disk.
 
 use std::time::Duration;
 

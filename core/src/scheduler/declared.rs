@@ -2,6 +2,12 @@
 //!
 //! One process decides that, and [opens](Scheduler::open_declared) the stage. A new run closes the stages of earlier
 //! ones, so that their results and their progress no longer change.
+//!
+//! The first process to ask decides, and a second one too after five seconds. The first decision to arrive is valid.
+//!
+//! A stage with unchanged inputs continues its predecessor's record of crashes. A task that kills the only process
+//! would otherwise never fail. After any edit, up to 500 inputs that the predecessor has started without a result count
+//! as repeated, because their tasks may have left files.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,4 +1,11 @@
 //! What processes and the scheduler tell each other. Every message may be handled more than once.
+//!
+//! A process's runner has one report in flight at a time. The report lists all tasks that it holds, their new progress
+//! and outcomes, and how many more it wants. A task that the report omits returns to the queue, and a reported task
+//! stays unless it has been reassigned.
+//!
+//! Once a task has saved progress, failed or lost its process, each assignment has a higher fencing token. Progress and
+//! errors with an older token are ignored.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -1,4 +1,6 @@
 //! The rounds of loops. The scheduler keeps the stages of a loop's two newest rounds.
+//!
+//! When any process opens a stage in round *n*, the rounds before *n* − 1 are discarded.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,7 @@
 //! When a job counts as started again, so that its failed tasks are retried.
+//!
+//! Failed tasks are retried when a process opens their stage after all processes of their run have ended, or with a
+//! newer program.
 
 use std::time::Duration;
 

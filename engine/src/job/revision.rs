@@ -1,4 +1,6 @@
 //! Jobs whose program changes while they run: revised stages, and which version decides the outcome.
+//!
+//! `Job::revise` adds a digest to the keys of all later stages, so the scheduler needs no rule for revisions.
 
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

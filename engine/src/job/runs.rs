@@ -1,4 +1,8 @@
 //! How a process finds the run that it belongs to. Only stages with declared parameters need one.
+//!
+//! The actor with the job's outcome numbers the runs, and stores the requests to redo. A process that was admitted
+//! after the last entry into the run asks whether an earlier process still answers. If none does, it starts the next
+//! run. The launcher identifies its command, so `--redo` applies once, and only a new command reopens a finished job.
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

@@ -2,6 +2,9 @@
 //!
 //! A task that resumes from saved progress does not repeat its earlier calls, so the progress includes their inputs.
 //! The exception is the calls before `Task::restore`, which every attempt makes, possibly with other inputs.
+//!
+//! The added inputs are part of the task's entry in the stage's log. Every reader numbers them in the order of that
+//! log, so all readers agree.
 
 use bytes::Bytes;
 use serde_bytes::ByteBuf;

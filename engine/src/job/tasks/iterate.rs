@@ -1,4 +1,9 @@
 //! Loops with durable state, which a replacement joins at the current round.
+//!
+//! A scope is a loop whose first step does the work. Two more steps pass its result on, so that the first is discarded.
+//! Any other loop stores its result again in a *final round*, whose outcome discards all other rounds. The last step's
+//! outcome says whether that round follows, so all processes end the loop in the same round, also for a loop of an
+//! earlier release.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

@@ -2,6 +2,9 @@
 //!
 //! Small progress travels in the report to the scheduler. Larger progress is one value per attempt, whose versions
 //! share their chunks. A process stores the progress of all its tasks together, so that they share a log entry.
+//!
+//! An attempt that resumes a task first *seals* the old value, so that a process that was only paused cannot replace
+//! the version that the attempt reads.
 
 use bytes::Bytes;
 use futures_util::FutureExt;

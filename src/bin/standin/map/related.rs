@@ -3,6 +3,10 @@
 //! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
 //! sample of that list. A success deletes the results of the values that a new list lacks, so without `--resume`, that
 //! list continues the job only if it lacks one value, or at most a tenth.
+//!
+//! With `--resume`, one common value is enough. The sample, in `list.json`, is the 256 lowest hashes of the tasks'
+//! values. A continued local job is renamed, and one on hosts keeps its name. A job of release 0.1.2 has no such file,
+//! and keeps its positional stage.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs;

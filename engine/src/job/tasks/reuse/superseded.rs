@@ -3,6 +3,13 @@
 //! Each deletion follows from a durable fact: a run's request to redo a stage, a stage's record of the work that it
 //! supersedes, or a revision's record of the revisions before it. Every process repeats the deletions of the stages
 //! that it starts, in the background, so nothing has to remember one that was interrupted.
+//!
+//! With `drop-superseded`, the only use of a name also records all work that it leaves as superseded. Every process
+//! then deletes the values of superseded results, except packs that hold another result, and all data from before a
+//! redo.
+//!
+//! Each call of `Job::revise` stores a record of the revisions that existed before it. A revised stage deletes the data
+//! of the same use of its name under those, so a rollback never deletes newer work.
 
 use futures_util::{FutureExt, TryStreamExt};
 use standin_core::reuse::{Inheritance, StagePlace, owner_of_data};
