@@ -5,6 +5,10 @@ Only `start` uses these rules, and its scripts depend on what they leave out. Ne
 The values are not part of the stage's inputs, because a script must be able to declare a difference harmless and keep
 its results. Instead, the processes agree on their digest in a stage of its own, so the digest and the name of that
 stage are a stored format.
+
+The peer runs that stage, `bindings of NAME`, first. Its one result is the digest that all processes must have. A false
+conflict would keep a replacement out of the job, so the digest leaves out values that often differ in a correct
+program, such as arrays of computed floats.
 """
 
 import argparse

@@ -2,6 +2,8 @@
 
 The engine compares these between processes and between runs. Jobs store their digests, so a change of a name or of a
 key makes a resumed job compute its stages again.
+
+A stage's code is taken from the definitions that its pickle contains.
 """
 
 import contextlib

@@ -1,4 +1,11 @@
-"""Handles to stored values. The library cannot see those in a pickle, so the package lists them beside it."""
+"""Handles to stored values. The library cannot see those in a pickle, so the package lists them beside it.
+
+The library finds a handle by serializing it. The package lists those that it has pickled into a stored value, a scope's
+result or a loop's state. The handles of an input only guide placement, and are not part of its encoding.
+
+A handle also has the script's definitions that its value names, so that a reader's worker gets them. It has a random
+token that ends the value, so that a handle of another job cannot read a wrong one.
+"""
 
 import contextlib
 import contextvars

@@ -1,4 +1,8 @@
-"""Runs the functions of scopes and loops when the peer asks for that. `scopes.rs` is the other end."""
+"""Runs the functions of scopes and loops when the peer asks for that. `scopes.rs` is the other end.
+
+The peer sends the number of each step, and the script marks its requests with that number. When the library drops a
+step, the sockets of its requests close, which raises `StepDropped` in the script.
+"""
 
 import contextlib
 import functools

@@ -5,6 +5,8 @@ pickle. Workers map the file, so they share those buffers.
 
 A large member of several tuples has a record of its own. Those tuples refer to the objects in it by their numbers in
 its memo, so the task of `(graph, node)` gets a node of its own copy of the graph.
+
+The file also has the sources of the user's modules.
 """
 
 import array

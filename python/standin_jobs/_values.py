@@ -3,6 +3,16 @@
 A class or function of the script is pickled by its name. A copy would be unequal to the original, would have global
 variables of its own, and would ignore a fix. What a task has defined has no such name, so it is copied. So is a
 function that needs the state in the same pickle. Where neither is certain to be right, the user gets a warning.
+
+Pickles refer to a name through `script_definition`. Classes that share a name also get a digest of their constants and
+closures, and lambdas one of their code. Those classes and all functions travel with a copy of up to 64 KiB, for a
+process in which no name matches. A function that is too large for that copy gets a placeholder, which raises an error
+when it is called.
+
+Other definitions go by value. Reading them always creates new ones, which in progress use the global variables of the
+task. Closures in one pickle keep sharing their variables. In a result, a function also goes by value if its closure or
+defaults reach a mutable object in the same pickle, or if it uses data and a copied function calls it. `_captures`
+searches about 1,000 objects for that.
 """
 
 import contextlib

@@ -2,6 +2,11 @@
 //!
 //! That output is spread over the hosts, and only a running cluster can read it. The job therefore stays open until a
 //! launcher has received all of it.
+//!
+//! The launcher follows one host, which sends the results that the launcher lacks. Large output is a stored value,
+//! which that host's process reads from the cluster and passes on in pieces. After the last task, every process waits
+//! until a launcher's next connection reports all such output as received. The process that gets this report ends the
+//! job.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

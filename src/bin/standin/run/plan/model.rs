@@ -5,6 +5,8 @@
 //! never. One disk can be replaced. Raft is one register that a majority can change. Hosts follow `host.sh`.
 //!
 //! The checks use what was really sent and computed. Each rule is also removed once, which must produce a violation.
+//!
+//! The model assumes that Raft is correct, and reads the hosts of one survey at the same instant.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
