@@ -1,4 +1,7 @@
 //! Proof that the checks can fail: each known mistake must be noticed.
+//!
+//! This module says which campaign must detect each injected bug, and which bugs only unit tests and the lease model
+//! can detect.
 
 use standin::canary::Mistake;
 use std::ops::Range;

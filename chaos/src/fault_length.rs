@@ -1,4 +1,7 @@
 //! The lengths of long faults, and the limit that the command line sets for them.
+//!
+//! Half of the seeds add a fault whose length is drawn on a logarithmic scale from 10 ms to 15 minutes, so that faults
+//! cross every timeout.
 
 use standin::testing::Prng;
 use std::sync::OnceLock;

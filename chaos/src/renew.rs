@@ -2,6 +2,10 @@
 //!
 //! A change to the protocol makes a seed stand for another order of events, in which the bug may be harmless. The same
 //! faults still expose it under another seed.
+//!
+//! `chaos/plans` holds these fault schedules, for `replay --plan FILE`. A plan must pass without its bug, and fail with
+//! it. If a plan misses its bug, `chaos renew` finds another seed. The plans in `chaos/plans/replay-only` once failed,
+//! and now only have to pass.
 
 use standin::canary::{self, Mistake};
 use std::path::{Path, PathBuf};

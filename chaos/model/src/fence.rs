@@ -7,6 +7,9 @@
 //!
 //! Abstracted: the store is linearizable. No process writes a sign of life, which could only delay a claim. One process
 //! stands for all members of its generation, because each member has its own fence.
+//!
+//! `chaos model --scope fence` shows that two generations never hold a lease together if clocks drift by 1%, and finds
+//! a counterexample for 2%.
 
 use std::time::Duration;
 

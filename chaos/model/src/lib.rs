@@ -27,6 +27,9 @@
 //!
 //! `random_leases` samples long histories of the lease rules, with finer time. `fence` is a separate model,
 //! of the fence between the generations of a cluster that recovers from savepoints.
+//!
+//! `chaos model` explores three peers, with up to two actors and two replacements, and is faster in a release build.
+//! `--mistakes` looks for the injected bugs.
 
 mod action;
 mod bounds;

@@ -2,6 +2,9 @@
 //!
 //! A workload has a finite amount of progress to make, and the end of each process is part of it. The limit on stalls
 //! therefore also bounds the time from the last fault to the end of the job.
+//!
+//! A job may not stall for 90 seconds under a fault that it must tolerate. Any other stall needs a blocker, and every
+//! blocker needs a cause.
 
 use standin::report::BlockerKind;
 use std::collections::{BTreeMap, BTreeSet};

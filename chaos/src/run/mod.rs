@@ -7,6 +7,9 @@
 //! The `--out` directory holds the files that `record` describes, `summary.json`, a log for each process, and the
 //! disks. The exit status is 0 if every invariant held, 1 if one was violated, 2 if the run could not start, and 130 if
 //! a signal stopped it.
+//!
+//! A relay delays, drops, duplicates and reorders packets. As root, machines also get network namespaces, and small
+//! file systems that can fill up. Failing syncs are tested only in the simulation.
 
 mod child;
 mod clock;

@@ -1,4 +1,6 @@
 //! Whether what a register answered can be explained by one access after another.
+//!
+//! Two linearizability checkers, porcupine-rs and todc-utils, must agree.
 
 use porcupine_rs::{Model, Operation};
 use std::collections::BTreeMap;

@@ -1,4 +1,6 @@
 //! Runs a program on the machines of a simulated cluster, and starts it again in each new process.
+//!
+//! The tests of earlier releases use this module too, so it must stay compatible with them.
 
 use futures_util::future::BoxFuture;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Upgrades with really different binaries: `scripts/older` compiles `peer.rs` against the library of each commit.
+//!
+//! `make test-upgrade` builds that program against each release, all with the current dependencies. It rolls real
+//! processes forward and back under load, with kills and empty replacements.
 
 #[expect(dead_code, reason = "the tests use only the types of this program")]
 #[allow(unexpected_cfgs, reason = "`scripts/older` sets `older`")]

@@ -2,6 +2,9 @@
 //!
 //! Every scenario checks that the job continues, that its checksum is right, and that no acknowledged step is repeated.
 //! The tests that CI runs wait only for progress, which lapsed leases delay but do not prevent.
+//!
+//! The scenarios have 3 to 11 machines. To see each phase's figures, run `scripts/dev scripts/test long --no-capture
+//! NAME`.
 
 mod addresses;
 mod autoscaling;

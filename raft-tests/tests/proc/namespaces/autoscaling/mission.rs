@@ -2,6 +2,9 @@
 //!
 //! The network fails once, and once all machines are lost. The faults never depend on the cluster's state, and the job
 //! gets no command.
+//!
+//! `make mission` runs this job with savepoints for two hours, or for `STANDIN_MISSION_MINUTES`. The use of memory and
+//! disks must not grow.
 
 use chaos_process::monotonic_us;
 use serde_bytes::ByteBuf;

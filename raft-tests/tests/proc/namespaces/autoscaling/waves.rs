@@ -1,6 +1,9 @@
 //! Spot capacity: random waves destroy machines, and their replacements take up to three minutes.
 //!
 //! The job has only a token, `contacts` and `peers`. The schedule of the waves never depends on the cluster's state.
+//!
+//! `make test-long-waves` destroys up to five of eleven machines at a time. No round of the job may take 90 seconds.
+//! `STANDIN_WAVE_MINUTES` sets the duration (at most 50), and `STANDIN_SEED` selects the waves.
 
 use chaos_process::monotonic_us;
 use standin::job::{JobError, Settings};
