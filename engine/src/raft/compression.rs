@@ -1,5 +1,7 @@
 //! Compresses the log entries that a leader sends. It sends each entry to every member, so in a large cluster they are
 //! most of its traffic.
+//!
+//! From log level 7 on, a frame of log entries may be the byte `c1`, a 32-bit length and an LZ4 block.
 
 use std::borrow::Cow;
 use std::io;
