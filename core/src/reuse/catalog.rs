@@ -3,7 +3,7 @@
 //! A result or a task's progress is identified by the stage that has computed it, its *origin*, and has one *holder*:
 //! the last stage that has taken it. It is found under the parameters and the input that it has there.
 //!
-//! It is found only once in a run. A stage that has only passed results on is deleted.
+//! A result is found only once in a run. A stage that has only passed results on is deleted.
 //!
 //! Earlier stages with the same parameters come first, and among them those with the same code. Stages with additional
 //! or missing parameters match only if they agree with each other, and if no run has had both kinds. A parameter that

@@ -1,7 +1,8 @@
 //! Proposes the stops that must not take effect if the actor has continued in the meantime.
 //!
-//! Below log level 6, the log lacks a part of that check. The host then checks a stop against the leader's state before
-//! each attempt. That attempt can still be delayed, so an actor first records `ctx.stop()` in a durable checkpoint.
+//! Below log level 6, the log does not check that condition. The host then checks a stop against the leader's state
+//! before each attempt. That attempt can still be delayed, so an actor first records `ctx.stop()` in a durable
+//! checkpoint.
 
 use std::sync::Arc;
 use tokio::time::Instant;
