@@ -25,7 +25,7 @@ const MAX_ACTORS: usize = 4096;
 pub(super) struct SeenActors(Mutex<BTreeSet<ActorId>>);
 
 /// What the attempts of one deferred call may have reached.
-pub(super) struct CallTarget<'a> {
+pub(super) struct DeferredTarget<'a> {
     actor: &'a ActorId,
     /// No actor of this name admits a stamp with this index or a lower one.
     absent_until: Option<u64>,
@@ -33,7 +33,7 @@ pub(super) struct CallTarget<'a> {
     reached: Option<u64>,
 }
 
-impl CallTarget<'_> {
+impl DeferredTarget<'_> {
     pub(super) fn note_unknown_outcome(&mut self, seen: u64) {
         if self.absent_until < Some(seen) {
             self.reached.get_or_insert(seen);
@@ -57,8 +57,9 @@ impl ClientCore {
         &self,
         actor: &'a ActorId,
         end: Instant,
-    ) -> Result<CallTarget<'a>, CallError> {
-        let (mut target, seen) = (CallTarget { actor, absent_until: None, reached: None }, &self.peers.seen);
+    ) -> Result<DeferredTarget<'a>, CallError> {
+        let (mut target, seen) =
+            (DeferredTarget { actor, absent_until: None, reached: None }, &self.peers.seen);
         if lock(&self.seen_actors.0).contains(actor) {
             return Ok(target);
         }
@@ -80,7 +81,7 @@ impl ClientCore {
     /// Fails if an attempt whose stamp has the index `seen` could reach another actor than an earlier one has.
     pub(super) async fn check_target(
         &self,
-        target: &CallTarget<'_>,
+        target: &DeferredTarget<'_>,
         seen: u64,
         end: Instant,
     ) -> Result<(), CallError> {

@@ -9,10 +9,18 @@ pub fn describe(error: &walkdir::Error) -> String {
     }
 }
 
-#[test]
-fn the_description_has_the_path_and_the_cause() {
-    let dir = tempfile::tempdir().unwrap();
-    let missing = dir.path().join("missing");
-    let error = walkdir::WalkDir::new(&missing).into_iter().next().unwrap().unwrap_err();
-    assert_eq!(describe(&error), format!("{}: No such file or directory (os error 2)", missing.display()));
+#[cfg(test)]
+mod tests {
+    use super::describe;
+
+    #[test]
+    fn the_description_has_the_path_and_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("missing");
+        let error = walkdir::WalkDir::new(&missing).into_iter().next().unwrap().unwrap_err();
+        assert_eq!(
+            describe(&error),
+            format!("{}: No such file or directory (os error 2)", missing.display())
+        );
+    }
 }

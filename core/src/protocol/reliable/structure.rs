@@ -46,3 +46,28 @@ pub(super) fn of_payload(payload: &[u8]) -> Option<u64> {
     let mut input = Input(if let [MARK, _, rest @ ..] = payload { rest } else { payload });
     of_next(&mut input, 0).filter(|_| input.0.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{reliable, saved};
+    use super::super::{Inbox, InboxVerdict, MessageSource};
+
+    #[test]
+    fn a_repeated_message_may_reorder_its_collections_but_not_its_fields_or_texts() {
+        let encoded = |from: &str, to: &str, tags: [u8; 2], is_reversed: bool| {
+            let (from, to) =
+                ([&b"\xa1f\xa2"[..], from.as_bytes()].concat(), [&b"\xa1t\xa2"[..], to.as_bytes()].concat());
+            let mut fields = [from, to, [&b"\xa1s\x92"[..], &tags].concat()];
+            fields.rotate_left(is_reversed.into());
+            reliable(1, &[vec![0x83], fields.concat()].concat())
+        };
+        let (mut inbox, client) = (Inbox::default(), MessageSource::Client(9));
+        inbox.take(&client, 1);
+        inbox.mark(&client, &encoded("ab", "cd", [1, 2], false));
+        let inbox = saved(&inbox).restored();
+        assert_eq!(inbox.judge(&client, &encoded("ab", "cd", [2, 1], true)), InboxVerdict::Known);
+        for (from, to) in [("cd", "ab"), ("ba", "cd")] {
+            assert_eq!(inbox.judge(&client, &encoded(from, to, [1, 2], false)), InboxVerdict::Other);
+        }
+    }
+}

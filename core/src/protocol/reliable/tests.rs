@@ -16,7 +16,7 @@ fn sender() -> MessageSource {
     MessageSource::Actor { id: name("source"), life: 3 }
 }
 
-fn saved<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
+pub(super) fn saved<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
     crate::msgpack::from_slice(&rmp_serde::to_vec(value).unwrap()).unwrap()
 }
 
@@ -284,7 +284,7 @@ fn a_reply_is_there_for_who_asks_again_until_its_sender_has_it() {
     assert_eq!(again.replies(&sender(), 0, 3), (3, BTreeMap::from([(3, reply(3))])));
 }
 
-fn reliable(seq: u64, payload: &[u8]) -> ReliableMessage {
+pub(super) fn reliable(seq: u64, payload: &[u8]) -> ReliableMessage {
     ReliableMessage { seq, after: 0, message: "m".into(), payload: payload.to_vec().into(), is_ask: true }
 }
 
@@ -299,25 +299,6 @@ fn exchange(inbox: &mut Inbox, client: &MessageSource, seq: u64, bytes: usize) {
 /// For which messages, from the first to this one, there is a reply.
 fn answered(inbox: &Inbox, client: &MessageSource, last: u64) -> Vec<u64> {
     inbox.replies(client, 1, last).1.into_keys().collect()
-}
-
-#[test]
-fn a_repeated_message_may_reorder_its_collections_but_not_its_fields_or_texts() {
-    let encoded = |from: &str, to: &str, tags: [u8; 2], is_reversed: bool| {
-        let (from, to) =
-            ([&b"\xa1f\xa2"[..], from.as_bytes()].concat(), [&b"\xa1t\xa2"[..], to.as_bytes()].concat());
-        let mut fields = [from, to, [&b"\xa1s\x92"[..], &tags].concat()];
-        fields.rotate_left(is_reversed.into());
-        reliable(1, &[vec![0x83], fields.concat()].concat())
-    };
-    let (mut inbox, client) = (Inbox::default(), MessageSource::Client(9));
-    inbox.take(&client, 1);
-    inbox.mark(&client, &encoded("ab", "cd", [1, 2], false));
-    let inbox = saved(&inbox).restored();
-    assert_eq!(inbox.judge(&client, &encoded("ab", "cd", [2, 1], true)), InboxVerdict::Known);
-    for (from, to) in [("cd", "ab"), ("ba", "cd")] {
-        assert_eq!(inbox.judge(&client, &encoded(from, to, [1, 2], false)), InboxVerdict::Other);
-    }
 }
 
 #[test]
