@@ -393,10 +393,10 @@ class Job:
         value that the function reaches, except for the variables in `ignore`. The function must not change those
         values. It runs again if a file that it has read or a directory that it has listed has changed.
 
-        That includes the values that the functions of its stages reach, and the files that their tasks have read. A
+        The values that the functions of its stages reach count too, as do the files that their tasks have read. A
         failure that the scope has handled is only reported, and so is a change of the working directory's list, unless
-        a pattern such as `*.csv` has selected from it. The stages of an unfinished scope keep their tasks after any
-        edit, unless a run has several scopes of its name.
+        a pattern such as `*.csv` has selected from it. These rules also apply to a loop. The stages of an unfinished
+        scope keep their tasks after any edit, unless a run has several scopes of its name.
         """
         check_function(function)
         bound = functools.partial(function, *arguments)

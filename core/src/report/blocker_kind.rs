@@ -11,26 +11,28 @@ use std::fmt;
 pub enum BlockerKind {
     /// The process cannot find, start or join a cluster, or too few machines have arrived to start the job.
     Startup,
-    /// The process cannot reach a majority of the voters.
+    /// The process cannot reach a majority of the voters, or gets no lease.
     Majority,
     /// The savepoint location cannot be used.
     SavepointStore,
     /// A disk is full or does not respond.
     Disk,
-    /// A member that is up cannot be reached.
+    /// A member that is up cannot be reached, and no other peer can relay the connection.
     Link,
     /// No copy of an actor's state is available.
     LostActor,
     /// An actor does not run: it waits for a machine, cannot be restored, or has panicked too often.
     StalledActor,
-    /// No process can run a stage's waiting tasks.
+    /// No process can run a stage's waiting tasks, or the stage waits for the verdict on a crashing task.
     Capacity,
-    /// The program does not reach a step that the job needs, or blocks all threads of its runtime.
+    /// The program does not reach a step that the job needs, or blocks all threads of its runtime, or the job
+    /// waits for the finalization of an upgrade.
     Program,
     /// The job waits only for tasks or actors that have shown no progress for unusually long, or a handler has not
-    /// returned for ten minutes, or the savepoint with the job's result takes long.
+    /// returned for ten minutes, or the savepoint with the job's result takes long. This kind also covers a
+    /// postponed message, a full outbox, and a wait for a call of `job.finish`.
     SlowTask,
-    /// A call keeps failing and is being retried.
+    /// A call keeps failing and is being retried, or tasks wait for a checkpoint of an actor that they have called.
     Call,
     /// An actor's checkpoints keep failing, so a failure would undo its changes since the last one.
     Checkpoint = 12,

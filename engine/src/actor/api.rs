@@ -317,10 +317,9 @@ pub trait Handler<M: Message>: Actor {
     /// - If the actor stops, waiting callers get `Stopped`, even while its reliable messages are still being delivered.
     ///   If it calls `ctx.stop()` while it has replies that it could not send, it waits up to two seconds for those
     ///   callers to retry.
-    /// - If the actor is stopped and recreated under the same name, the new actor rejects a peer's retry of a call to
-    ///   the old one. A peer's retry never creates an actor on call. A retry from a `Client` counts as a new call,
-    ///   because clients do not follow the Raft log. If a client is disconnected while the actor stops, both actors can
-    ///   therefore handle its call.
+    /// - If the actor is stopped and recreated under the same name, the new actor does not handle the retry of a call
+    ///   that the old one may have handled. A client's call then fails with `Stopped` and an unknown outcome. A peer's
+    ///   retry never creates an actor on call.
     ///
     /// ```
     /// # use standin_engine as standin;

@@ -57,7 +57,8 @@ pub enum Outbox {
     /// The order in which timers fire among messages must not matter either. An actor that forwards the running total
     /// of one sender can be eager, and so can one that waits for all inputs of a round and then sends in a fixed order.
     ///
-    /// In a cluster with savepoints, messages that follow a session's message wait for a checkpoint.
+    /// In a cluster with savepoints, messages that follow a session's message wait for a checkpoint, because a recovery
+    /// ends the session.
     ///
     /// While it catches up, the actor can also receive responses to messages that it has not yet sent again. MillWheel
     /// calls this mode *weak productions*.

@@ -109,8 +109,8 @@ enum Subcommands {
     /// Show each machine's state and the effect of losing it.
     ///
     /// The exit status is 4 if an actor waits, has failed or is lost, a member or link is impaired, a process is
-    /// blocked, savepoints fail, or the peer holds no lease. Otherwise it is 3 if the loss of some machine would cost
-    /// an actor or the majority.
+    /// blocked, savepoints fail, the cluster has no majority, or the peer holds no lease. Otherwise it is 3 if the
+    /// loss of some machine would cost an actor or the majority.
     ///
     /// With --json, the output has the fields of `standin::report::Report`, and `headline`. `job` and `savepoints` are
     /// absent if the peer has no job or no savepoint location. If `job_is_stale`, `job` is absent or `job_age_ms` old.
@@ -120,7 +120,8 @@ enum Subcommands {
     },
     /// Show live cluster status and recent events. Prints once if the output is not a terminal.
     ///
-    /// When it prints once, it exits like `standin status`. With --json, each line has the fields of that command.
+    /// When it prints once, it exits like `standin status`. With --json, it keeps printing even without a terminal,
+    /// and each line has the fields of that command.
     Top {
         #[command(flatten)]
         access: Access,
@@ -224,11 +225,14 @@ enum Subcommands {
     },
     /// Show each member's release and program, and the next step of a rolling upgrade.
     ///
-    /// The exit status is 4 if a member blocks an upgrade that has begun, or if its state is unknown.
+    /// The exit status is 4 if a member blocks an upgrade that has begun, or if the upgrade's state is unknown.
     ///
-    /// With --json, the output has the fields of `standin::report::UpgradeReport`; `step` (`settled`, `blocked`,
-    /// `ready`, `rolled_back` or `unknown`); `headline`; `advice`, a list of sentences; and `members`, each with
-    /// `state` and the fields of `SoftwareReport`.
+    /// With --json, the output has the fields of `standin::report::UpgradeReport`; `step`; `headline`; `advice`, a
+    /// list of sentences; and `members`, which maps each node id to `state` and the fields of `SoftwareReport`.
+    ///
+    /// The `step` is `settled` (nothing to finalize), `blocked` (members are down, leaving or older), `ready` (to
+    /// finalize), `rolled_back` (postponed messages are kept) or `unknown` (the peer has no lease, or no rolling
+    /// upgrades).
     Upgrade(upgrade::UpgradeArguments),
     /// Take, list, verify and restore savepoints of the whole cluster.
     #[command(subcommand)]

@@ -50,6 +50,8 @@ impl Settings {
     /// starts its peer this way can be run by `standin chaos`.
     ///
     /// The settings that concern a job's process, such as `leave-within`, have no effect, and no signal is handled.
+    /// Actors have no default failover unless `failover-after` is set. With `savepoints`, `recover-after` defaults to
+    /// one minute as in a job, so set it to `never` if acknowledged work must not be rolled back automatically.
     ///
     /// ```no_run
     /// # use standin_engine as standin;
