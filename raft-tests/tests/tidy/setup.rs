@@ -1,4 +1,4 @@
-//! `scripts/setup` installs no package that starts a service. Mocks take the place of apt and dpkg.
+//! The scripts of `make setup`. Mocks take the place of apt, dpkg and RocksDB.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -75,4 +75,27 @@ fn a_new_package_that_starts_a_service_is_installed_only_on_request() {
 fn a_package_that_cannot_be_inspected_is_installed_only_on_request() {
     let installs = |options| installs_from(Some("mirror+file"), "cannot be inspected", "", "", options);
     assert!(!installs(&[]) && installs(&["--allow-services"]));
+}
+
+#[test]
+fn the_rocksdb_script_finds_a_dependency_that_is_newer_than_the_lock_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |package: &str, name: &str, rest: &str| {
+        let package = dir.path().join(package);
+        fs::create_dir_all(package.join("src")).unwrap();
+        fs::write(package.join("src/lib.rs"), "").unwrap();
+        let manifest = format!("[package]\nname = '{name}'\nversion = '0.0.1'\nedition = '2024'\n{rest}");
+        fs::write(package.join("Cargo.toml"), manifest).unwrap();
+    };
+    let run = || {
+        let mut script = Command::new(root().join("scripts/rocksdb"));
+        let output = script.arg("--print").current_dir(dir.path().join("project")).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    write("mock", "librocksdb-sys", "");
+    write("project", "project", "");
+    assert!(run().contains("add it to Cargo.toml"));
+    write("project", "project", "[dependencies]\nlibrocksdb-sys.path = '../mock'");
+    let output = run();
+    assert!(output.contains("the sources of librocksdb-sys 0.0.1"), "{output}");
 }
