@@ -84,7 +84,8 @@ impl Job {
     ///
     /// # Errors
     /// - [`JobError::Settings`] if a setting is missing or invalid. The message names the setting, the places that were
-    ///   searched, and how to set it. A job also gets this error if its `standin run` has already finished one.
+    ///   searched, and how to set it. A job also gets this error if its `standin run` has already finished one, or has
+    ///   started another program.
     /// - [`JobError::Start`] if the peer cannot start with this configuration.
     /// - [`JobError::OtherArguments`] if the data directories or the savepoints hold a job that was started with other
     ///   command-line arguments. See [`Settings::ignore_arguments`].
