@@ -345,8 +345,11 @@ fn a_run_does_not_join_another_job_through_its_token_and_savepoint_location() {
     desk.write("standin.toml", "savepoints = 'saved'");
     let first = desk.start(&["-n", "1", "--token-file", "token"]);
     first.expect("squares: 9/10 done", 1);
-    let other = desk.start(&["-n", "1", "--token-file", "token", "--env", "SEED=2"]);
-    other.exits(1, &["nothing was started: another job is running", "choose a new location"]);
+    // The same command may have another environment.
+    for options in [&[][..], &["--env", "SEED=2"], &["--discard", "--env", "SEED=2"]] {
+        let other = desk.start(&[&["-n", "1", "--token-file", "token"], options].concat());
+        other.exits(1, &["nothing was started: another job is running", "choose a new location"]);
+    }
     desk.write("go", "");
     first.exits_with(0);
 }

@@ -62,10 +62,6 @@ impl KeptRunRecord {
         Self { name: dir.file_name().unwrap_or_default().to_string_lossy().into(), ..Self::default() }
     }
 
-    fn has_program_of(&self, other: &Self) -> bool {
-        self.name == other.name && self.working_dir == other.working_dir
-    }
-
     /// Adds the command line. `dir` replaces the value of its `--dir`.
     pub fn with_command(self, next: &NextCommand, dir: Option<&Path>) -> Self {
         Self { resume: next.resume_from_anywhere(dir), command: Some(next.program()), ..self }
@@ -117,21 +113,9 @@ pub fn find(dir: &Path, own: &KeptRunRecord) -> Vec<KeptRun> {
         let other = record.map(|record| record.working_dir).filter(|dir| *dir != own.working_dir);
         return vec![KeptRun { is_named: true, other_working_dir: other.map(PathBuf::from), ..run }];
     }
-    let is_own = |record: &KeptRunRecord| record.has_program_of(own);
-    all_in(&dir).filter(|(_, record)| record.as_ref().is_some_and(is_own)).map(|(run, _)| run).collect()
-}
-
-/// Returns the running jobs, in or beside `dir`, that have another program, directory or arguments than `own`.
-pub fn running_others(dir: &Path, own: &KeptRunRecord) -> Vec<KeptRun> {
-    let arguments = JobOrigin::parse(&own.origin).arguments;
-    let is_other = |(run, record): &(KeptRun, Option<KeptRunRecord>)| {
-        run.origin.arguments != arguments || !record.as_ref().is_some_and(|it| it.has_program_of(own))
-    };
-    all_in(&parent_for(dir)).filter(is_other).map(|(run, _)| run).filter(|run| run.is_in_use).collect()
-}
-
-fn all_in(parent: &Path) -> impl Iterator<Item = (KeptRun, Option<KeptRunRecord>)> + use<> {
-    fs::read_dir(parent).into_iter().flatten().flatten().filter_map(|entry| inspect(&entry.path()))
+    let all = fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| inspect(&entry.path()));
+    let is_own = |record: &KeptRunRecord| record.name == own.name && record.working_dir == own.working_dir;
+    all.filter(|(_, record)| record.as_ref().is_some_and(is_own)).map(|(run, _)| run).collect()
 }
 
 fn inspect(dir: &Path) -> Option<(KeptRun, Option<KeptRunRecord>)> {

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::console::{Console, PrefixedOutput, StdStream};
 use super::driver::{ProcessLauncher, close_outputs, supervise};
 use super::kept::{self, KeptRunRecord, LockedRunDir, data_dir};
+use super::location_claim::LocationClaim;
 use super::next_command::quoted;
 use super::plan::{self, KeptRun, RunIntent};
 use super::program::{
@@ -161,11 +162,7 @@ pub fn choose_jobs(
 ) -> Result<ChosenJobs, String> {
     let wanted = program.wanted(order.intent);
     let refused = |why| format!("nothing was started: {why}");
-    let record = KeptRunRecord::of(program);
-    if let Some(other) = location_sharers(&kept::running_others(dir, &record), program, order).first() {
-        return Err(refused(plan::shared_location_refusal(other)));
-    }
-    let mut found = kept::find(dir, &record);
+    let mut found = kept::find(dir, &KeptRunRecord::of(program));
     let discarded = Vec::from_iter(found.extract_if(.., |run| order.discards && run.is_meant(&wanted)));
     discarded.iter().try_for_each(|run| plan::check_discard(&run.origin, &wanted)).map_err(refused)?;
     let resumed = plan::locally(&found, &wanted, processes).map_err(refused)?.cloned();
@@ -183,18 +180,21 @@ async fn open_job(
     dir: &Path,
     processes: u16,
     console: &Console,
-) -> Result<(LockedRunDir, Token), String> {
+) -> Result<(LockedRunDir, Token, LocationClaim), String> {
     let ChosenJobs { discarded, resumed, earlier, replaces_recovery, sharers } =
         choose_jobs(program, order, dir, processes)?;
     let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
+    let held = resumed.as_ref().map(|run| Token::load(run.dir.join("token"))).transpose();
+    let held = held.map_err(|e| format!("cannot resume the job: {e}"))?;
+    let token = job_token(order.token_file, held.or_else(|| program.token.clone()))?;
+    let claim = LocationClaim::take(&token, &program.origin())
+        .map_err(|why| format!("nothing was started: {why}"))?;
     for run in discarded {
         LockedRunDir::open(&run.dir).await?.delete()?;
         console.notify(&format!("deleted the job in {}, with all its results", run.dir.display()));
     }
-    let (job, token) = if let Some(run) = resumed {
+    let job = if let Some(run) = resumed {
         let job = LockedRunDir::open(&run.dir).await?;
-        let token = Token::load(run.dir.join("token")).map_err(|e| format!("cannot resume the job: {e}"))?;
-        let token = job_token(order.token_file, Some(token))?;
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
@@ -204,7 +204,7 @@ async fn open_job(
                  the job with `standin jobs delete`",
             );
         }
-        (job, token)
+        job
     } else {
         if earlier > 0 {
             console.notify(&format!(
@@ -213,18 +213,17 @@ async fn open_job(
                 count(earlier as u64, "earlier run", "earlier runs")
             ));
         }
-        let (token, job) =
-            (job_token(order.token_file, program.token.clone())?, LockedRunDir::create(&parent).await?);
+        let job = LockedRunDir::create(&parent).await?;
         token.save(job.path.join("token")).map_err(|e| e.to_string())?;
         // A successful run deletes this job, and the next one must not fall back to their outdated results.
         for run in sharers {
             fs::write(run.dir.join(SUPERSEDED_FILE), "")
                 .map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         }
-        (job, token)
+        job
     };
     job.record(&record.with_command(&order.next, Some(&job.path)))?;
-    Ok((job, token))
+    Ok((job, token, claim))
 }
 
 pub struct LocalLauncher {
@@ -254,7 +253,7 @@ pub async fn run(
     signals: &mut LauncherSignals,
 ) -> Result<RunEnd, String> {
     let slots = reserve_ports(processes, port)?;
-    let (mut job, token) = open_job(&program, order, dir, processes, console).await?;
+    let (mut job, token, _claim) = open_job(&program, order, dir, processes, console).await?;
     let launcher = LocalLauncher::new(program, &job.path, &token, slots, port.is_some(), console)?;
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
     let launcher = Rc::new(LocalLauncher { resumes: order.intent != RunIntent::Run, ..launcher });

@@ -23,6 +23,7 @@ mod interpreter;
 mod kept;
 mod local;
 mod local_resources;
+mod location_claim;
 mod manifest;
 mod mark;
 mod next_command;

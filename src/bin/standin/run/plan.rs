@@ -132,14 +132,11 @@ pub fn arguments_refusal() -> RunRefusal {
     }
 }
 
-/// The processes of two local runs would find each other through the location, and mix their results.
-pub fn shared_location_refusal(other: &KeptRun) -> RunRefusal {
-    let dir = other.dir.display();
+pub fn shared_location_refusal() -> RunRefusal {
     RunRefusal {
-        why: format!(
-            "another job is running in {dir} with this token and savepoint location, and this one would join it"
-        ),
-        remedies: vec![RunRemedy::NewLocation],
+        why: "another job is running on this machine with this token and savepoint location, and this one would join it"
+            .into(),
+        remedies: vec![RunRemedy::StopLauncher, RunRemedy::NewLocation],
     }
 }
 
