@@ -231,11 +231,8 @@ fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() 
     lab.destroy(0);
     lab.boot(0);
     lab.desk.write("a", "corrected");
-    start(lab).exits(1, &["nothing was delivered", "/a has changed", "--attach", "--discard"]);
-    assert!(!lab.desk.path("out/copy").exists());
-    lab.desk.write("a", "old");
-    start(lab).exits_with(0);
-    assert_eq!(lab.desk.read("out/copy"), "old");
+    start(lab).exits(0, &["/a has changed"]);
+    assert_eq!(lab.desk.read("out/copy"), "corrected");
 }
 
 #[test]

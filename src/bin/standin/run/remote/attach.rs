@@ -101,6 +101,11 @@ impl Fleet {
                 return Err(format!("{text}; omit --output to watch its progress"));
             }
             self.console.notify(text);
+        } else if let Some(change) = self.find_changed_input(&plan, &surveys).await {
+            self.console.notify(&format!(
+                "{change} since its task ran, and these are the earlier results; to compute new ones, run the \
+                 original `standin map` command"
+            ));
         }
         let output = output.or_else(|| program?.local_output.clone());
         let mut map = match program.filter(|program| program.is_map) {

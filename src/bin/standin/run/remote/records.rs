@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::launcher::{HostLauncher, HostSlot};
+use super::{Fleet, Surveys};
 use crate::map::delivery::Delivery;
 use crate::map::error_log::ErrorLog;
 use crate::map::records::{RecordHeader, ResultRecord};
 use crate::run::files::receive;
-use crate::run::manifest::short_id;
-use crate::run::plan::RunRemedy;
+use crate::run::plan::{RunPlan, RunStart};
 use crate::run::ssh::{HostScript, SshError, SshSession};
 use crate::run::supervisor::RunEnd;
 use crate::screen::plain;
@@ -33,24 +33,23 @@ async fn next_record(session: &mut SshSession) -> Result<Option<ResultRecord>, S
     header.decode(body).map(Some).ok_or_else(damaged)
 }
 
-impl HostLauncher {
-    /// Fails if the results of a finished job are outdated. Only a new run could repeat their tasks.
-    pub(super) async fn check_inputs(&self) -> Result<(), String> {
-        let script = |_| HostScript::of(["find_changed_input", &self.followed.run.to_string()]);
-        let replies = self.fleet.request(&self.followed.id, &self.reachable(), script).await;
-        let Some(change) = replies.iter().flatten().flatten().find_map(|it| it.strip_prefix("changed "))
-        else {
-            return Ok(());
-        };
-        Err(format!(
-            "nothing was delivered: the job has finished, but {}, and a task can only be repeated when all hosts of \
-             the job are reachable and its processes have ended\n  - {}\n  - {}",
-            plain(change),
-            RunRemedy::Attach(short_id(&self.followed.id).into()),
-            RunRemedy::Discard
-        ))
+impl Fleet {
+    /// If this plan delivers the results of a finished map, says which input file has changed since its task ran.
+    pub(super) async fn find_changed_input(&self, plan: &RunPlan, surveys: &Surveys) -> Option<String> {
+        let is_finished = plan.start == RunStart::Collect(RunEnd::Finished);
+        let job = plan.latest.as_ref().filter(|job| job.is_map && is_finished)?;
+        let reachable = Vec::from_iter((0..surveys.len()).filter(|slot| surveys[*slot].is_ok()));
+        let script = |_| HostScript::of(["find_changed_input", &plan.run.to_string()]);
+        let replies = self.request(&job.id, &reachable, script).await;
+        replies
+            .iter()
+            .flatten()
+            .flatten()
+            .find_map(|it| Some(plain(it.strip_prefix("changed ")?).to_string()))
     }
+}
 
+impl HostLauncher {
     /// Returns `None` if the host does not hold the job.
     async fn open_records(
         &self,

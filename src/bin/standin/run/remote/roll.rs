@@ -50,7 +50,8 @@ impl Fleet {
     ) -> Result<(), String> {
         let unchanged = |why: String| format!("nothing was rolled: {why}");
         let surveys = self.survey().await;
-        let (plan, identity) = self.plan(&surveys, &mut program, RunIntent::Roll).map_err(unchanged)?;
+        let wanted = program.wanted(RunIntent::Roll);
+        let (plan, identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
         let (RunStart::Roll(mark), Some(token)) = (plan.start.clone(), held_token(&plan, &surveys)?) else {
             return Err(unchanged("the hosts hold no job with this name".into()));
         };

@@ -20,7 +20,7 @@ use crate::run::hosts::{self, HostEntry};
 use crate::run::manifest::{ProgramIdentity, RunManifest, own_name, short_id};
 use crate::run::mark::RunPhase;
 use crate::run::plan::{
-    self, FollowedRun, HostCommand, HostPlan, ListedHost, RunIntent, RunPlan, RunRole, RunStart,
+    self, FollowedRun, HostCommand, HostPlan, ListedHost, RunIntent, RunPlan, RunRole, RunStart, WantedJob,
 };
 use crate::run::program::JobProgram;
 use crate::run::roll_plan::ProgramNumbers;
@@ -44,7 +44,7 @@ impl Fleet {
         &self,
         surveys: &Surveys,
         program: &mut JobProgram,
-        intent: RunIntent,
+        wanted: &WantedJob,
     ) -> Result<(RunPlan, ProgramIdentity), String> {
         let listed = self.listed(surveys, Some(program));
         check_addresses(&Vec::from_iter(
@@ -53,9 +53,9 @@ impl Fleet {
         let held = Vec::from_iter(
             surveys.iter().flatten().filter_map(|host| Some(&*host.job.as_ref()?.identity.program)),
         );
-        let (identity, wanted) = (program.identity_among(&held)?, program.wanted(intent));
+        let identity = program.identity_among(&held)?;
         let tie_break = RandomState::new().hash_one(()) as u32;
-        let command = HostCommand::Run { wanted: &wanted, identity: &identity, tie_break };
+        let command = HostCommand::Run { wanted, identity: &identity, tie_break };
         let HostPlan::Run(plan) = self.decide(&command, surveys, Some(program))? else {
             return Err("the command has no run".into());
         };
@@ -161,7 +161,13 @@ impl Fleet {
             RunIntent::Rescue if is_rescued => RunOrder { intent: RunIntent::Resume, ..order.clone() },
             _ => order.clone(),
         };
-        let (plan, identity) = self.plan(&surveys, &mut program, order.intent).map_err(unchanged)?;
+        let wanted = program.wanted(order.intent);
+        let (mut plan, mut identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
+        if self.find_changed_input(&plan, &surveys).await.is_some() {
+            // Only a new run repeats the task.
+            let wanted = WantedJob { intent: RunIntent::Resume, redoes: true, ..wanted };
+            (plan, identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
+        }
         if matches!(plan.start, RunStart::NewJob | RunStart::Continue | RunStart::Resume) {
             self.check_hosts(&surveys, &program).map_err(unchanged)?;
         }
@@ -281,11 +287,6 @@ impl HostLauncher {
         let (console, id) = (&self.fleet.console, short_id(&self.followed.id));
         let hosts = count(self.fleet.hosts.len() as u64, "host", "hosts");
         let hint = format!("its id is {id}; to inspect it: standin status --job {id}");
-        if matches!(self.start, RunStart::Collect(_))
-            && self.source.as_ref().is_some_and(|it| it.program.is_map)
-        {
-            self.check_inputs().await?;
-        }
         console.notify(&match &self.start {
             RunStart::NewJob => format!("starting a new job on {hosts}; {hint}"),
             RunStart::Collect(_) => format!(
