@@ -34,9 +34,9 @@ const REPORT: &str = "standin-report.json";
 const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
 const SECOND_JOB: &str = "`standin run` runs one job, and this command has already finished one. A second job would \
                           receive the results of the first, so it was not started. Use one `standin run` for each job";
-const OTHER_PROGRAM: &str = "`standin run` runs one job, and this command has already started one with another program. \
-                             This program would receive that one's results, so it was not started. Use one `standin \
-                             run` for each job";
+const OTHER_PROGRAM: &str = "`standin run` runs one job, and this command has already started one with another \
+                             program. This program would receive that one's results, so it was not started. Use one \
+                             `standin run` for each job";
 
 /// How long a process that knows the outcome waits for the scheduler's last report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
