@@ -11,6 +11,7 @@ pub(crate) fn is_value(id: &ActorId) -> bool {
 
 /// Whether this is a part of a job's own records, as opposed to the data of its tasks or to a user's actor. A job must
 /// save those before it can delete anything.
+#[cfg(feature = "peer")]
 pub(crate) fn is_job_record(id: &ActorId) -> bool {
     // The name of an attempt's value starts with its process, its grant and its task.
     let name = id.key().rsplit('/').next().unwrap_or_default();
