@@ -221,18 +221,27 @@ fn needs_sshd_a_map_whose_output_was_not_delivered_sees_a_corrected_file() {
 #[test]
 #[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() {
-    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
-    let options = format!("--each x={} --output out", lab.desk.path("a").display());
-    let start = |lab: &Lab| lab.map(&options, &["cp", "{}", "{out}/copy"]);
-    lab.desk.write("a", "old");
-    fs::create_dir_all(lab.desk.path("out/copy/obstacle")).unwrap();
-    start(lab).exits_with(1);
-    fs::remove_dir_all(lab.desk.path("out")).unwrap();
-    lab.destroy(0);
-    lab.boot(0);
-    lab.desk.write("a", "corrected");
-    start(lab).exits(0, &["/a has changed"]);
-    assert_eq!(lab.desk.read("out/copy"), "corrected");
+    let script = r#"touch "$GATES/waits"; until [ -e "$GATES/go" ]; do sleep 0.1; done; cat "$1""#;
+    for (attaches, expected) in [(false, "corrected\n"), (true, "old\n")] {
+        let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+        let options = format!("--each x={}", lab.desk.path("a").display());
+        lab.desk.write("a", "old\n");
+        let first = lab.map(&options, &["--shell", script]);
+        lab.desk.wait_for_files(&["waits"]);
+        first.signal(Signal::INT);
+        let output = first.exits(130, &["detached"]);
+        let attach = format!("run --attach {}", &output.split_once("its id is ").unwrap().1[..12]);
+        lab.desk.write("go", "");
+        wait_until("the job has finished", || lab.processes("map-host").is_empty());
+        lab.destroy(0);
+        lab.boot(0);
+        lab.desk.write("a", "corrected\n");
+        let second =
+            if attaches { lab.desk.standin(&attach) } else { lab.map(&options, &["--shell", script]) };
+        second.exits_with(0);
+        assert_eq!(second.stdout(), expected);
+        second.expect("/a has changed", 1);
+    }
 }
 
 #[test]
