@@ -6,9 +6,11 @@
 //!
 //! The host may have the executable of an earlier release, so the launcher must read its records and pass its options.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -131,14 +133,16 @@ fn path_in(data_dir: &Path) -> PathBuf {
     data_dir.join(WORK_DIR).join("results")
 }
 
-/// A link to the working directory of the process, to which the names of the tasks' files are relative.
-fn directory_link(data_dir: &Path) -> PathBuf {
+/// Has the working directory of the process, to which the names of the tasks' files are relative. A link would form a
+/// cycle, because that directory usually contains the job's.
+fn directory_file(data_dir: &Path) -> PathBuf {
     data_dir.join(WORK_DIR).join("directory")
 }
 
 /// Says which input of a recorded result has changed on this host.
 fn find_changed_input(data_dir: &Path) -> io::Result<Option<String>> {
-    let stamper = FileStamper::in_directory(directory_link(data_dir));
+    let directory = OsString::from_vec(fs::read(directory_file(data_dir))?);
+    let stamper = FileStamper::in_directory(PathBuf::from(directory));
     let (mut reader, mut changed) = (RecordReader { file: File::open(path_in(data_dir))?, offset: 0 }, None);
     while changed.is_none()
         && let Some((header, body)) = reader.next(|_| true)?
@@ -158,10 +162,13 @@ impl RecordFile {
     /// A reader of the previous file notices that it has been replaced.
     pub fn create(data_dir: &Path) -> io::Result<Self> {
         let path = path_in(data_dir);
-        for old in [&path, &directory_link(data_dir)] {
+        for old in [&path, &directory_file(data_dir)] {
             drop(fs::remove_file(old));
         }
-        drop(std::env::current_dir().and_then(|dir| symlink(dir, directory_link(data_dir))));
+        drop(
+            std::env::current_dir()
+                .and_then(|dir| fs::write(directory_file(data_dir), dir.as_os_str().as_bytes())),
+        );
         File::create_new(path).map(|file| Self(BufWriter::new(file)))
     }
 
