@@ -546,10 +546,12 @@ impl JobSupervisor {
 
     /// Takes the slot's steps that are due.
     fn advance(&mut self, slot: usize, now: Duration) {
+        // The owner may have started the process since the watcher last asked, and its output belongs to the run.
+        let looks_again = self.only_watches && !self.end.as_ref().is_some_and(RunEnd::stops_processes);
         let phase = &mut self.slots[slot].phase;
         match (&mut *phase, &self.end) {
-            (SlotPhase::StartsAt(_), Some(_)) => *phase = SlotPhase::Done,
-            (SlotPhase::StartsAt(at), None) if now >= *at => {
+            (SlotPhase::StartsAt(_), Some(_)) if !looks_again => *phase = SlotPhase::Done,
+            (SlotPhase::StartsAt(at), end) if now >= *at || end.is_some() => {
                 *phase = running(now);
                 self.slots[slot].last_exit = None;
                 self.actions.push(RunAction::Start(slot));

@@ -545,6 +545,20 @@ fn a_watcher_reports_a_missing_process_once_and_abandons_nothing() {
 }
 
 #[test]
+fn a_watcher_asks_a_host_without_a_process_once_more_when_the_job_ends() {
+    for (exit, is_complete) in
+        [(ProcessExit::Status { code: 0, had_peer: true }, true), (ProcessExit::Vanished, false)]
+    {
+        let mut run = Scenario::begun(2);
+        run.supervisor.only_watch();
+        run.send(RunEvent::Exited(1, ProcessExit::Vanished));
+        assert_eq!((run.exit(0, 0), run.status()), (vec![Start(1)], None));
+        assert_eq!((run.send(RunEvent::Exited(1, exit)), run.status()), (vec![], Some(0)));
+        assert_eq!(run.supervisor.has_completed(1), is_complete);
+    }
+}
+
+#[test]
 fn a_launcher_that_returns_after_the_end_waits_for_its_other_connections() {
     let mut run = Scenario::begun(2);
     (0..2).for_each(|slot| drop(run.send(RunEvent::Unreachable(slot, "no route".into()))));
