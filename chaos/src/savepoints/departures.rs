@@ -1,18 +1,21 @@
-//! A job repeatedly leaves or fails, and continues on new machines. No finished stage may run again.
+//! A job repeatedly leaves or fails, and continues on new machines. No finished stage may run again,
+//! and a ledger must keep every entry that it has confirmed while the peers were leaving.
 //!
 //! There are no periodic savepoints, so only the departure can save that work. The store may be down at that time, or
 //! so slow that the previous recovery is still downloading. It always heals well before the departure's deadline.
 
 use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
-use standin::Builder;
-use standin::job::{self, Job, Stored};
+use standin::actor::ActorRef;
+use standin::job::{Job, Stored};
 use standin::testing::{IdenticalMachines, Prng, Process, World};
+use standin::{Builder, Placement};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::fleet::SMALL_STATE_BYTES;
-use super::program::block;
+use super::program::{Append, Ledger, Seal, block, register};
 use super::record::Record;
 use super::store::{Access, Store};
 use crate::scenario::Checked;
@@ -52,9 +55,11 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
     run.save().await?;
     for _ in 0..2 + run.random.below(2) {
         run.add_stage().await?;
-        run.depart().await?;
+        let ledger = run.create_ledger().await?;
+        let entries = run.depart(&ledger).await?;
         run.store.conditions().download_ms = *run.random.pick(&[0, 1000, 3000]);
         run.replace_machines().await?;
+        run.check_ledger(&ledger, &entries).await?;
     }
     run.store.conditions().download_ms = 0;
     let is_corrupt = run.random.chance(25) && run.corrupt_first_value().await?;
@@ -67,7 +72,7 @@ impl DepartureRun {
         let (mut random, store) = (Prng::new(seed), Store::new(seed));
         let (size, bucket) = (*random.pick(&[1, 3, 3, 5]), store.clone());
         let setup = move |peer: Builder| {
-            job::kinds(peer.cut_from(SMALL_STATE_BYTES))
+            register(peer.cut_from(SMALL_STATE_BYTES))
                 .contacts((0..size).map(IdenticalMachines::addr))
                 .bootstrap_expect(size)
                 .savepoints(bucket.location_for(0))
@@ -154,7 +159,22 @@ impl DepartureRun {
         Ok(())
     }
 
-    async fn depart(&mut self) -> Checked {
+    async fn create_ledger(&self) -> Checked<ActorRef<Ledger>> {
+        let (peer, key) = (self.jobs[0].0.peer(), self.generation.to_string());
+        Ok(peer.create(key, Ledger::new(ByteBuf::new()), Placement::Spread).await?)
+    }
+
+    async fn check_ledger(&self, ledger: &ActorRef<Ledger>, confirmed: &BTreeSet<u64>) -> Checked {
+        let kept = self.jobs[0].0.peer().ask_durable(ledger, Seal, DEADLINE).await;
+        let kept = kept.map_err(|e| format!("finished_work_is_kept: {e}"))?;
+        match confirmed.difference(&kept).next() {
+            Some(entry) => Err(format!("finished_work_is_kept: the ledger has lost entry {entry}").into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the entries that the ledger has confirmed during a departure.
+    async fn depart(&mut self, ledger: &ActorRef<Ledger>) -> Checked<BTreeSet<u64>> {
         let (fails, fault_ms) = (self.random.chance(40), self.random.below(HEALS_WITHIN_MS));
         let access = match self.random.chance(40) {
             true => *self.random.pick(&[Access::ReadOnly, Access::Refused, Access::Silent]),
@@ -185,7 +205,18 @@ impl DepartureRun {
             }
             Ok(())
         });
-        tokio::join!(biased; departures, heal).0.map(drop)
+        let append = async {
+            let (peer, mut confirmed) = (self.jobs[0].0.peer(), BTreeSet::new());
+            // The peers of a failed job stop without a departure's savepoints.
+            for entry in (0..).take_while(|_| !fails) {
+                let Ok(true) = peer.ask_durable(ledger, Append(entry), DEADLINE).await else { break };
+                confirmed.insert(entry);
+                sleep(POLL).await;
+            }
+            confirmed
+        };
+        let (departed, (), confirmed) = tokio::join!(biased; departures, heal, append);
+        departed.map(|_| confirmed)
     }
 
     /// Corrupts a pack that all savepoints share, and recovers from them. An older one has nothing to offer then, so

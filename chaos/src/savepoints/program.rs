@@ -70,7 +70,7 @@ impl Handler<Append> for Ledger {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Seal;
+pub struct Seal;
 
 impl Message for Seal {
     const NAME: &'static str = "seal";

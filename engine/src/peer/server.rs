@@ -181,6 +181,7 @@ impl Shared {
             Request::Repair(_) => Answer::Refused("too many instructions in one request".into()),
             Request::HandOver(order) => self.hosting.on_hand_over(order),
             Request::MayStopActors => Answer::MayStop(self.on_may_stop_actors(speaker).await),
+            Request::DepartureStage => Answer::DepartureStage(self.departure_stage()),
             Request::MayStop(disk) => self.on_may_stop(speaker, disk).await,
             Request::Heartbeat(heartbeat) => {
                 let (node, incarnation) = (heartbeat.node.clone(), heartbeat.incarnation);

@@ -211,6 +211,9 @@ fn delays(to: &mut Samples) {
     let order =
         RepairOrder { actor: actor("1"), epoch: Epoch(5), checkpoint: checkpoint(&[1]), trimmed_at: 300 };
     to.frames("repair after a trim", [Request::Repair(vec![order])]);
+    to.frames("request for the stage of a departure", [Request::DepartureStage]);
+    let stages = [DepartureStage::Staying, DepartureStage::Saving, DepartureStage::Saved(70_000)];
+    to.frames("stage of a departure", stages.map(Answer::DepartureStage));
     let [heartbeat, _] = heartbeats();
     let delays = Delays {
         sync_ms: 1500,

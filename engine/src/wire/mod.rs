@@ -92,6 +92,8 @@ pub(crate) enum Request {
     /// Asks about a peer's newest upload for the savepoint that began at this log index. If that upload has ended, the
     /// peer starts the order. From level 7 on, this replaces [`Request::SavepointPart`].
     Upload { index: u64, order: Option<Box<UploadOrder>> },
+    /// Asks whether the receiver is leaving, too. It is sent from level 8 on.
+    DepartureStage,
 }
 
 /// Whose consensus is meant, and which process ran there last as far as the sender knows: an older copy of
@@ -139,6 +141,18 @@ pub(crate) enum Answer {
     /// `None` if the peer cannot read its disk.
     Founder(Option<FounderStatus>),
     Upload(UploadStatus),
+    DepartureStage(DepartureStage),
+}
+
+/// See [`Request::DepartureStage`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DepartureStage {
+    /// It is not leaving, or its tasks may still need the sender's actors to fail over to it.
+    Staying,
+    /// It is leaving, and may still write checkpoints.
+    Saving,
+    /// Its final checkpoints are in the log up to this index.
+    Saved(u64),
 }
 
 /// See [`Request::Upload`].

@@ -1,6 +1,7 @@
 //! Savepoints, recovery from them, and rescue.
 
 mod after_recovery;
+mod departures;
 mod downloads;
 mod edge_cases;
 mod frozen_claimants;

@@ -416,7 +416,7 @@ impl Shared {
         state: Bytes,
         created: Created,
     ) -> Result<(), ActivationError> {
-        let is_wanted = || !self.own.phase.borrow().is_over() && self.is_to_begin(order, epoch);
+        let is_wanted = || self.hosting.starts_actors() && self.is_to_begin(order, epoch);
         self.hosting.host.create(order.actor.clone(), epoch, (order.kind_version, state), created, is_wanted)
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod start_summary;
 pub(crate) mod starts;
 mod stops;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{Notify, Semaphore};
 
@@ -56,6 +57,7 @@ pub(crate) struct Hosting {
     pending_stops: PendingStops,
     creations: CreationsInProgress,
     failing_saves: FailingSaves,
+    is_closed: AtomicBool,
 }
 
 impl Hosting {
@@ -83,6 +85,16 @@ impl Hosting {
             pending_stops: PendingStops::default(),
             creations: CreationsInProgress::default(),
             failing_saves: FailingSaves::default(),
+            is_closed: AtomicBool::new(false),
         })
+    }
+
+    /// Starts no more actors. Those that the log assigns to this peer wait until it has left.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn starts_actors(&self) -> bool {
+        !self.is_closed.load(Ordering::SeqCst) && !self.own.phase.borrow().is_over()
     }
 }

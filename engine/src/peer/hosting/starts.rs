@@ -253,7 +253,7 @@ impl Hosting {
             restored,
         };
         let stays = || self.assigned(id).is_some_and(|now| now.epoch == a.epoch);
-        let wanted = || !self.own.phase.borrow().is_over() && stays();
+        let wanted = || self.starts_actors() && stays();
         match host.start(id.clone(), a.epoch, start, wanted) {
             Ok(()) => {}
             Err(ActivationError::Stale(_) | ActivationError::Retired | ActivationError::Unwanted(_)) => {

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use crate::actor::on_own_task;
 use crate::canary::{Mistake, made};
-use crate::clock::{Mono, moment};
+use crate::clock::moment;
 use crate::error::{CallError, Reason};
-use crate::id::{ActorId, Incarnation, NodeId, RaftId};
-use crate::limits::{DEFAULT_CALL_DEADLINE, RETURN_PATIENCE};
+use crate::id::{ActorId, Incarnation, NodeId};
+use crate::limits::DEFAULT_CALL_DEADLINE;
 use crate::peer::Peer;
 use crate::peer::rpc::propose::{undecided, undecided_read};
 use crate::peer::shared::Shared;
@@ -26,15 +26,10 @@ use crate::protocol::command::{Command, CommandRefused, Intent, Response};
 use crate::protocol::lease::PeerInput;
 use crate::protocol::state::{Member, Standing, State};
 use crate::task::join_all;
-use crate::transport::{Lane, RequestError};
+use crate::transport::Lane;
 use crate::util::collections::CollectMap;
 use crate::util::lock::lock;
 use crate::wire::{Answer, Request};
-
-/// Who leaves asks whether it may end this often at least, in heartbeats.
-pub(super) const LONGEST_PAUSE: u32 = 5;
-/// Who has left for longer has ended, or given up.
-pub(super) const DEPARTING: Duration = DEFAULT_CALL_DEADLINE;
 
 /// Why a peer leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +73,7 @@ impl Peer {
     /// keep their votes and copies, and a majority of their disks can restart the cluster.
     ///
     /// With [savepoints](crate::Builder::savepoints), the peer first waits up to half of `deadline` for a new
-    /// savepoint.
+    /// savepoint. If all peers leave, they then wait for another one, which has their final checkpoints.
     ///
     /// A handler that runs on this peer must not await this method, because the method waits for the handler to return.
     /// Call it from a separate task (`tokio::spawn`) and let the handler return.
@@ -209,9 +204,10 @@ impl Shared {
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
             crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
+        let mut has_savepoint = false;
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
-            self.savepoint_before_leaving(half()).await;
+            has_savepoint = self.savepoint_before_leaving(half()).await;
         }
         let drains = departure.intent() == Some(Intent::Removal);
         let moved_by = end - end.saturating_duration_since(Instant::now()) / 4;
@@ -220,12 +216,20 @@ impl Shared {
         }
         let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
         drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
+        if has_savepoint {
+            // An actor that started during the wait for the last savepoint would get no final checkpoint.
+            self.hosting.close();
+            drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
+        }
         drop(tokio::time::timeout_at(half(), self.hosting.until_stops_are_flushed()).await);
         let unsaved = self.hosting.host.unsaved();
         self.leavers.note_unsaved(&unsaved);
         if let Some((actor, why)) = unsaved.first() {
             let (node, count) = (&self.own.node, unsaved.len());
             crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
+        }
+        if has_savepoint {
+            self.savepoint_if_all_leave(half()).await;
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
         let had_lease = self.gate.is_open();
@@ -354,220 +358,11 @@ impl Shared {
         }
     }
 
-    /// Whether a sole survivor needs the disk of a peer that has left for its last checkpoints, or has had too little
-    /// time to say so. Both waits are bounded, like those for the dismissal of a voter.
-    fn is_second_disk(&self, disk: RaftId) -> bool {
-        let now = self.own.now();
-        let is_needed = |s: &State| {
-            let is_leaving = s.extension.draining.contains(&s.sole_survivor()?);
-            let away = |node: &NodeId| self.downtime.away_for(node, now).unwrap_or_default();
-            let mut absent = s.members.iter().filter(|(_, m)| m.standing != Standing::Up);
-            let is_recent = absent.any(|(node, _)| away(node) < self.own.lease() / 2);
-            Some((is_leaving || is_recent) && away(s.disk(disk)?.0) < RETURN_PATIENCE)
-        };
-        self.own.state(is_needed) == Some(Some(true))
-    }
-
     /// Others that leave at the same time would bring their actors here.
     async fn take_no_more_actors(&self) {
         if let Some(incarnation) = self.own.incarnation() {
             self.rpc.propose_until_moot(Command::Drain { node: self.own.node.clone(), incarnation }).await;
         }
-    }
-
-    /// Waits until nobody needs this peer's vote. It leaves since then.
-    async fn until_dispensable(self: &Arc<Self>, departure: Departure, begun: Mono) {
-        if made(Mistake::LeftBeforeDismissal) {
-            return;
-        }
-        let (mut leading_since, mut leaderless_since) = (None, None);
-        for round in 0u32.. {
-            let is_last =
-                self.is_last() && (departure == Departure::End || !self.another_may_go_on(begun).await);
-            let Some(consensus) = self.own.consensus() else { return };
-            let answer = self.may_stop(consensus.id()).await;
-            if answer == Some(true) {
-                return;
-            }
-            let since =
-                |holds: bool, start: Option<Instant>| holds.then(|| start.unwrap_or_else(Instant::now));
-            leading_since = since(is_last && consensus.leads(), leading_since);
-            leaderless_since = since(is_last && answer.is_none(), leaderless_since);
-            if let Some(start) = leading_since
-                && self.close_cluster(&consensus, start).await
-            {
-                return;
-            }
-            // Too few of the last peers still run to close the cluster, or to admit a member.
-            if leaderless_since.is_some_and(|start| start.elapsed() >= self.own.lease() * 4) {
-                return;
-            }
-            // It may take a while to copy what only this disk has.
-            tokio::time::sleep(self.own.timing.heartbeat * (1 + round).min(2 * LONGEST_PAUSE) / 2).await;
-        }
-    }
-
-    /// Completes when a leader confirms that this peer may stop. A peer that is partitioned while its departure commits
-    /// is removed from the configuration, and may never receive the outcome of its proposal.
-    async fn until_dismissed(&self) {
-        loop {
-            tokio::time::sleep(self.own.lease()).await;
-            if let Some(admission) = self.own.admission()
-                && self.may_stop(admission.raft_id).await == Some(true)
-            {
-                return;
-            }
-        }
-    }
-
-    /// Waits until a process has left and the cluster needs neither its vote nor its copies.
-    pub(crate) async fn until_released(
-        &self,
-        node: &NodeId,
-        incarnation: Incarnation,
-    ) -> Result<(), CallError> {
-        let mut has_left = false;
-        while !(*node == self.own.node && self.leavers.is_own_release_noted()) {
-            let look = |s: &State| s.members.get(node).map(|m| (m.incarnation, m.standing, m.raft_id));
-            match self.own.state(look) {
-                Some(Some((current, Standing::Left, disk))) if current == incarnation => {
-                    has_left = true;
-                    if *node != self.own.node && self.may_stop(disk).await == Some(true) {
-                        break;
-                    }
-                }
-                Some(Some((current, ..))) if current != incarnation && !has_left => {
-                    let why = format!("{node} was restarted while it was leaving; drain it again");
-                    return Err(CallError::unknown(Reason::Unavailable(why)));
-                }
-                Some(Some((current, ..))) if current == incarnation => {}
-                // It has left and joined again, or it has been forgotten.
-                Some(_) => break,
-                None => return Err(CallError::unknown(Reason::Shutdown)),
-            }
-            tokio::time::sleep(self.own.timing.heartbeat / 2).await;
-        }
-        Ok(())
-    }
-
-    /// Whether no member is up any more. One that went down a moment ago may be back in another, and cannot go on
-    /// without those that vote.
-    pub(super) fn is_last(&self) -> bool {
-        let now = self.own.now();
-        let went_just_now =
-            |node: &NodeId| self.downtime.away_for(node, now).is_none_or(|time| time < RETURN_PATIENCE);
-        let counts = |(node, m): (&NodeId, &Member)| match m.standing {
-            Standing::Up => true,
-            Standing::Down => went_just_now(node),
-            Standing::Left => false,
-        };
-        self.own.state(|s| !s.members.iter().any(counts)) == Some(true)
-    }
-
-    /// Whether a member that is not up may want to go on with the cluster, and needs this peer for that.
-    async fn another_may_go_on(&self, begun: Mono) -> bool {
-        if self.may_be_back(begun) {
-            return true;
-        }
-        // One that is down and answers is not dead: its disk hangs, or it takes long to start.
-        let down = self.disks_of(|_, m| m.standing == Standing::Down);
-        self.ask_each(down, &Request::Hints).await.iter().any(Result::is_ok)
-    }
-
-    /// Whether another member had left a moment before this one began to: to be restarted, maybe. It could not go on
-    /// without this disk. Those that leave at the same time have all done their work.
-    fn may_be_back(&self, begun: Mono) -> bool {
-        let now = self.own.now();
-        let before = now.since(begun) + self.own.timing.heartbeat;
-        // A peer that still waits for permission to stop is not restarting.
-        let waiting = self.waiting_leavers();
-        let may_be = |(node, m): (&NodeId, &Member)| {
-            let has_stopped = m.standing == Standing::Left && !waiting.contains(&m.raft_id);
-            let away = self.downtime.away_for(node, now).filter(|_| has_stopped && *node != self.own.node);
-            away.is_some_and(|time| time > before && time < RETURN_PATIENCE)
-        };
-        self.own.state(|s| s.members.iter().any(may_be)) == Some(true)
-    }
-
-    /// Whether another member has left a moment ago, and may not have ended yet.
-    pub(super) fn somebody_left_just_now(&self) -> bool {
-        let counts = |(node, m): (&NodeId, &Member)| {
-            m.standing == Standing::Left && *node != self.own.node && self.left_just_now(node)
-        };
-        self.own.state(|s| s.members.iter().any(counts)) == Some(true)
-    }
-
-    /// Whether a member that has left may not have ended yet.
-    fn left_just_now(&self, node: &NodeId) -> bool {
-        self.downtime.away_for(node, self.own.now()).is_some_and(|time| time < DEPARTING)
-    }
-
-    /// Asks the leader whether the peer that runs a disk may stop. Returns `None` if no leader answers.
-    ///
-    /// A peer outside the configuration is not told of the next leader, and may even believe that it still leads. So
-    /// all peers that may be running are asked if the known leader cannot answer.
-    async fn may_stop(&self, disk: RaftId) -> Option<bool> {
-        let consensus = self.own.consensus()?;
-        let (me, leader) = (consensus.id(), consensus.leader());
-        let (request, deadline) = (Request::MayStop(disk), self.own.answer_timeout());
-        let verdict = |answer| if let Ok(Answer::MayStop(may_stop)) = answer { Some(may_stop) } else { None };
-        let answer = match leader {
-            Some(leader) if leader == me => verdict(Ok(self.on_may_stop(None, disk).await)),
-            Some(leader) => verdict(self.rpc.ask_disk(leader, request.clone(), deadline).await),
-            None => None,
-        };
-        if answer.is_some() {
-            return answer;
-        }
-        let mut others = self.disks_of(|node, m| m.standing == Standing::Up || self.left_just_now(node));
-        others.retain(|other| *other != me && Some(*other) != leader);
-        self.ask_each(others, &request).await.into_iter().filter_map(verdict).max()
-    }
-
-    fn disks_of(&self, which: impl Fn(&NodeId, &Member) -> bool) -> Vec<RaftId> {
-        let disks =
-            |s: &State| s.members.iter().filter(|(node, m)| which(node, m)).map(|(_, m)| m.raft_id).collect();
-        self.own.state(disks).unwrap_or_default()
-    }
-
-    /// Asks the processes that run these disks, all at once.
-    async fn ask_each(&self, disks: Vec<RaftId>, request: &Request) -> Vec<Result<Answer, RequestError>> {
-        let dests = disks.into_iter().flat_map(|disk| self.rpc.dests_of_disk(disk).into_iter().next());
-        let ask =
-            |to| async move { self.rpc.ask(&to, request, Lane::Control, self.own.answer_timeout()).await };
-        join_all(dests.map(ask)).await
-    }
-
-    /// Answers whether the peer that runs a disk may stop. Only the leader can tell. `speaker` is the process that
-    /// asks, if it is another one: that peer itself, or one that waits for it on behalf of an operator.
-    pub(crate) async fn on_may_stop(&self, speaker: Option<Incarnation>, disk: RaftId) -> Answer {
-        let member = self.own.state(|s| s.disk(disk).map(|(_, m)| (m.incarnation, m.standing)));
-        let Some(member) = member else { return Answer::NotLeader };
-        let has_left = member.is_none_or(|(_, standing)| standing == Standing::Left);
-        let answer = self.decide_may_stop(disk, has_left).await;
-        if has_left && member.is_some_and(|(incarnation, _)| Some(incarnation) == speaker) {
-            self.leavers.note_answer(disk, matches!(answer, Answer::MayStop(true)), self.own.now());
-        }
-        answer
-    }
-
-    async fn decide_may_stop(&self, disk: RaftId, has_left: bool) -> Answer {
-        if self.leavers.is_closed() {
-            return Answer::MayStop(has_left);
-        }
-        let Some(consensus) = self.own.consensus() else { return Answer::NotLeader };
-        // First: a step that ends after this is in the configuration that is looked at.
-        let is_changing = self.leader.leadership.is_changing_voters();
-        let view = consensus.view();
-        let since = view.configuration.since.map(|id| id.index);
-        if !view.leads() || !self.leader.leadership.is_followed_now() {
-            return Answer::NotLeader;
-        }
-        let votes = view.configuration.votes(disk) || view.configuration.voters.len() > 1;
-        let is_released = !votes || self.leader.released_voters.contains(view.term, disk);
-        let needs_no_vote = has_left && !is_changing && is_released && since <= view.committed;
-        // Also if no member is up: one may still be admitted until the cluster is closed.
-        Answer::MayStop(needs_no_vote && !self.is_second_disk(disk) && !self.has_needed_copies(disk).await)
     }
 
     fn forget(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, Result<(), CallError>> {

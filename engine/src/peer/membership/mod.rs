@@ -4,6 +4,7 @@ pub(crate) mod admission;
 mod bootstrap;
 pub(crate) mod closing;
 pub(crate) mod contacts;
+mod dismissal;
 mod founders;
 pub(crate) mod heartbeat;
 mod join_blockers;

@@ -1,6 +1,6 @@
 //! A peer's part in savepoints.
 //!
-//! - `request`: asks for a savepoint, and waits for it
+//! - `request`: asks for a savepoint, and waits for it; `departure`: the savepoints of a peer that leaves
 //! - `schedule`, `attempt`, `incremental`: when and how the leader takes one
 //! - `upload`: the parts that each peer uploads; `pacing`: how fast it does so
 //! - `fencing`: follows the generations of the location, and stops this peer when its own has ended
@@ -15,6 +15,7 @@ mod arguments;
 mod attempt;
 mod blocker;
 mod claim;
+mod departure;
 mod entry;
 mod fencing;
 mod incremental;
@@ -48,6 +49,7 @@ use crate::protocol::state::State;
 use crate::report::SavepointReport;
 use crate::util::lock::lock;
 use crate::util::watch;
+use crate::wire::DepartureStage;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
 
@@ -99,6 +101,7 @@ pub(crate) struct PeerSavepoints {
     is_requested: Notify,
     /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
     is_finished: AtomicBool,
+    departure: Mutex<DepartureStage>,
 }
 
 /// The value of a process's label. Peers of different releases must compute the same one.
@@ -139,6 +142,7 @@ impl PeerSavepoints {
             requested: Mutex::default(),
             is_requested: Notify::new(),
             is_finished: AtomicBool::new(false),
+            departure: Mutex::new(DepartureStage::Staying),
         }))
     }
 

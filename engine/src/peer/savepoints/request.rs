@@ -28,9 +28,6 @@ use crate::wire::{Answer, Request};
 
 /// A job's result has a blocker if one attempt to save it takes longer than this.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(20);
-/// How many failed attempts a departing peer waits for. The departure of another peer can make one fail. Errors of the
-/// store and unfinished downloads do not count, because attempts fail quickly while those last.
-const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 
 /// After a recovery, a checkpoint that is not downloaded for this long counts as a failure of the savepoints.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,12 +36,12 @@ const LONGEST_RETRY_LEASES: u32 = 10;
 
 /// The reason for the last failed attempt, and since when attempts have failed for it.
 #[derive(Default)]
-struct DownloadWatch(Option<(String, Instant)>);
+pub(super) struct DownloadWatch(Option<(String, Instant)>);
 
 impl DownloadWatch {
     /// Whether an attempt has failed only because a recovery is still downloading. The reason names the awaited actor,
     /// so it changes while the downloads make progress.
-    fn is_progressing(&mut self, why: &str) -> bool {
+    pub(super) fn is_progressing(&mut self, why: &str) -> bool {
         self.0.take_if(|(before, _)| before != why);
         let (_, since) = self.0.get_or_insert_with(|| (why.to_owned(), Instant::now()));
         why.ends_with(NOT_DOWNLOADED) && since.elapsed() < DOWNLOAD_TIMEOUT
@@ -52,7 +49,7 @@ impl DownloadWatch {
 }
 
 /// Why a request was not satisfied.
-enum NoSavepoint {
+pub(super) enum NoSavepoint {
     /// Asking again does not help.
     Impossible(String),
     AttemptFailed(String),
@@ -98,7 +95,7 @@ impl Peer {
 }
 
 impl Shared {
-    fn applied_index(&self) -> u64 {
+    pub(super) fn applied_index(&self) -> u64 {
         self.own.applied().map_or(0, |applied| applied.read_at(|_, index, _| index))
     }
 
@@ -129,7 +126,7 @@ impl Shared {
     }
 
     /// Waits for a savepoint at this log index or a later one, or for the next failure.
-    fn savepoint_from<'a>(
+    pub(super) fn savepoint_from<'a>(
         &'a self,
         savepoints: &'a PeerSavepoints,
         index: u64,
@@ -165,44 +162,8 @@ impl Shared {
         .boxed()
     }
 
-    /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one. It also waits if
-    /// its own requests to the store are failing: the outage may be brief, or may not affect the leader.
-    pub(crate) async fn savepoint_before_leaving(&self, end: Instant) {
-        let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
-            return;
-        };
-        let index = self.applied_index() + 1;
-        let (mut download, mut why) = (DownloadWatch::default(), "there was not enough time".to_owned());
-        let (wait, mut failures) = (self.own.waits.track(), 0);
-        while failures < ATTEMPTS_BEFORE_LEAVING {
-            match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(NoSavepoint::Impossible(obstacle))) => {
-                    why = obstacle;
-                    break;
-                }
-                Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
-                Err(_) => break,
-            }
-            if download.is_progressing(&why) && self.space_wait().is_none() {
-                wait.set(download_wait(&why));
-                continue;
-            }
-            failures += usize::from(!why.contains(LOCATION_PROBLEM));
-            // No process gives up on this kind of blocker.
-            let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
-            wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
-        }
-        crate::warn!(
-            node = %self.own.node, why,
-            advice = "if all disks are lost, the work since the previous savepoint is repeated; keep the \
-             data directories, and check the location or raise `leave-within`",
-            "leaving without a new savepoint"
-        );
-    }
-
     /// Describes the wait for a download from the last savepoint, if no member has space for it.
-    fn space_wait(&self) -> Option<WaitCause> {
+    pub(super) fn space_wait(&self) -> Option<WaitCause> {
         let living = self.own.state(|s| Vec::from_iter(s.living().map(|(node, _)| node.clone())))?;
         let are_full = !living.is_empty() && living.iter().all(|node| lock(&self.disks.full).contains(node));
         are_full
@@ -270,7 +231,7 @@ impl Shared {
 }
 
 /// Describes the wait for a recovery's download and the next upload. No process gives up on this kind of blocker.
-fn download_wait(why: &str) -> WaitCause {
+pub(super) fn download_wait(why: &str) -> WaitCause {
     let advice = "A new savepoint is taken once the download is complete. If there is little data, check the logs of \
                   all machines for failed requests to the savepoint location.";
     let awaited = format!("a savepoint after the download of the recovered data (last attempt: {why})");

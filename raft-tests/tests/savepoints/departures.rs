@@ -1,0 +1,127 @@
+//! What the savepoints of departing peers hold.
+
+use futures_util::future::join_all;
+use standin::actor::ActorRef;
+use standin::job::{self, Job, JobError, Task};
+use standin::testing::{IdenticalMachines, MemoryLocation, World};
+use standin::{Builder, Peer};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+use crate::site::{COUNTERS, Faults, RECOVER_AFTER, Site};
+use crate::support::log::Log;
+use crate::support::{Add, Counter, PATIENCE, on_simulated_ground, until};
+
+#[test]
+fn the_last_savepoint_of_a_cluster_has_the_calls_that_were_answered_during_its_departure() {
+    // The delay between the notices, and whether the peers drain.
+    for (seed, (peers, delay_ms, drains)) in (30..).zip([
+        (1, 0, false),
+        (5, 0, false),
+        (5, 0, true),
+        (5, 300, false),
+        (3, 1500, true),
+        (3, 4000, false),
+    ]) {
+        on_simulated_ground(async {
+            let mut site = Site::running(seed, peers, Some(RECOVER_AFTER)).await;
+            site.set_faults(0..peers, Faults { upload: Duration::from_secs(1), ..Faults::default() });
+            let (log, _guard) = Log::begin_at("warn");
+            let leave = |(peer, turn): (Peer, u64)| async move {
+                sleep(Duration::from_millis(turn * delay_ms)).await;
+                if drains { peer.drain(PATIENCE).await } else { peer.leave(PATIENCE).await }
+            };
+            let departures = join_all((0..peers).map(|machine| site.peer(machine)).zip(0..).map(leave));
+            let counter = |key: usize| ActorRef::<Counter>::new(key.to_string()).unwrap();
+            let last = site.peer(peers - 1);
+            let add = async |key| {
+                let mut answered = 1;
+                while let Ok(sum) = last.ask(&counter(key), Add(1)).await {
+                    answered = sum;
+                    sleep(Duration::from_millis(100)).await;
+                }
+                answered
+            };
+            let (left, answered) = tokio::join!(departures, join_all((0..COUNTERS).map(add)));
+            left.into_iter().for_each(Result::unwrap);
+            drop(last);
+            assert_eq!(log.take().iter().find(|line| line.contains("without a new savepoint")), None);
+            site.destroy(0..peers);
+            site.start(0..peers).await;
+            let peer = site.formed(0..peers).await;
+            for (key, answered) in answered.into_iter().enumerate() {
+                let sum = peer.ask(&counter(key), Add(0)).await.unwrap();
+                assert!(
+                    answered > 1 && sum >= answered,
+                    "seed {seed}: counter {key} has {sum} of {answered}"
+                );
+            }
+        });
+    }
+}
+
+#[test]
+fn a_peer_that_leaves_alone_does_not_keep_its_actors_waiting_for_a_second_savepoint() {
+    on_simulated_ground(async {
+        let site = Site::running(36, 3, Some(RECOVER_AFTER)).await;
+        let upload = Duration::from_secs(4);
+        site.set_faults(0..3, Faults { upload, ..Faults::default() });
+        let began = Instant::now();
+        site.peer(1).savepoint(PATIENCE).await.unwrap();
+        let (one_savepoint, began) = (began.elapsed(), Instant::now());
+        site.peer(0).leave(PATIENCE).await.unwrap();
+        assert!(began.elapsed() < one_savepoint + upload / 2, "{:?}, {one_savepoint:?}", began.elapsed());
+    });
+}
+
+/// Saves its input when it has been told to stop and has then worked for that many seconds. Returns what it restores.
+async fn stop_slowly(seconds: u64, task: Task<u64>) -> Result<u64, job::TaskError> {
+    if let Some(saved) = task.restore()? {
+        return Ok(saved);
+    }
+    while task.check().is_ok() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(seconds)).await;
+    task.save(&seconds)?;
+    task.check()?;
+    Ok(0)
+}
+
+#[test]
+fn a_peer_that_is_ready_to_leave_does_not_keep_the_scheduler_from_tasks_that_are_still_stopping() {
+    for inputs in [[0, 2, 4], [2, 4, 0], [4, 0, 2]] {
+        on_simulated_ground(async {
+            let location = MemoryLocation::new("job").location();
+            let setup = move |peer: Builder| {
+                let peer = job::kinds(peer).contacts((0..3).map(IdenticalMachines::addr)).bootstrap_expect(3);
+                peer.savepoints(location.clone()).recover_after(RECOVER_AFTER)
+            };
+            let mut machines = IdenticalMachines::new(World::new(37), setup).unwrap();
+            for generation in 0..2 {
+                for machine in 0..3 {
+                    machines.start(machine, None).await.unwrap();
+                }
+                until("all have started", || (0..3).all(|machine| machines.peer(machine).is_some())).await;
+                let peers = [0, 1, 2].map(|machine| machines.peer(machine).unwrap());
+                let run = async |peer: &Peer| -> Result<Vec<u64>, JobError> {
+                    peer.joined(PATIENCE).await?;
+                    let job = Job::on(peer.clone()).await?;
+                    job.run_async("work", inputs, stop_slowly).concurrency(1).grace_period(PATIENCE / 4).await
+                };
+                let leave = async |peer: &Peer| {
+                    sleep(PATIENCE).await;
+                    peer.leave(PATIENCE).await.unwrap();
+                };
+                let (results, _) =
+                    tokio::join!(join_all(peers.iter().map(run)), join_all(peers.iter().map(leave)));
+                if generation == 1 {
+                    results.into_iter().for_each(|result| assert_eq!(result.unwrap(), inputs));
+                }
+                drop(peers);
+                (0..3).for_each(|machine| machines.destroy(machine));
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
+    }
+}
