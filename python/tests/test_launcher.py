@@ -34,6 +34,20 @@ def test_a_failed_job_resumes_after_a_fix_and_is_named_after_its_script(site: Si
     assert site.lines("runs")[before:] == ["0"]
 
 
+def test_a_restarted_wrapper_does_not_give_its_second_script_the_results_of_the_first(site: Site) -> None:
+    site.write("""
+        with standin.start() as job:
+            print(job.map(abs, [-1]))
+            log("ran", sys.argv[0])
+            raise RuntimeError("after the output")
+    """)
+    shutil.copy(site.root / "job.py", site.root / "b.py")
+    wrapper = "if [ -e ran ]; then python b.py; else python job.py; fi"
+    run = site.spawn([site.command, "run", "-n", "1", "--", "sh", "-c", wrapper])
+    run.exits(1, "restarting it", "with another program")
+    assert site.lines("ran") == ["job.py"]
+
+
 def test_a_resume_with_a_mistyped_parameter_runs_no_task_and_is_not_restarted(site: Site) -> None:
     def run(factor: int, *options: str) -> Process:
         site.write(f"""

@@ -80,6 +80,8 @@ mod revision;
 mod runs;
 mod scheduler_actor;
 #[cfg(feature = "job")]
+mod second_job;
+#[cfg(feature = "job")]
 mod settings;
 #[cfg(feature = "job")]
 mod signals;

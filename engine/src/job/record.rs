@@ -24,19 +24,13 @@ use crate::peer::{Peer, StartError, WaitError};
 use crate::report::JobReport;
 use crate::util::lock::lock;
 
-const LOCK: &str = "standin-job.lock";
+pub(super) const LOCK: &str = "standin-job.lock";
 const DESCRIPTION: &str = "standin-job.json";
-const OUTCOME: &str = "standin-outcome";
-const PROGRAM: &str = "standin-program";
+pub(super) const OUTCOME: &str = "standin-outcome";
 const REPORT: &str = "standin-report.json";
 
 /// Set by `standin run`. Earlier releases would warn about a name that starts with `STANDIN_`.
 const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
-const SECOND_JOB: &str = "`standin run` runs one job, and this command has already finished one. A second job would \
-                          receive the results of the first, so it was not started. Use one `standin run` for each job";
-const OTHER_PROGRAM: &str = "`standin run` runs one job, and this command has already started one with another \
-                             program. This program would receive that one's results, so it was not started. Use one \
-                             `standin run` for each job";
 
 /// How long a process that knows the outcome waits for the scheduler's last report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,58 +74,10 @@ pub(super) fn local_command() -> Option<(u64, bool)> {
     Some((u64::from_str_radix(id, 16).ok()?, intent == "resume"))
 }
 
-fn program_name(program: Option<&Path>) -> Option<String> {
+pub(super) fn program_name(program: Option<&Path>) -> Option<String> {
     let program =
         program.map_or_else(|| std::env::args_os().next().unwrap_or_default().into(), PathBuf::from);
     program.file_name().map(|name| name.to_string_lossy().into_owned())
-}
-
-/// Tells programs apart, but not the builds of one program.
-fn program_path(program: Option<&Path>) -> Option<PathBuf> {
-    match program {
-        Some(program) => std::path::absolute(program).ok(),
-        // The executable's own name changes when it is rebuilt, and is shared by the links to it.
-        None => Some(std::env::current_exe().ok()?.with_file_name(program_name(None)?)),
-    }
-}
-
-/// Fails if the command has already finished a job in this directory, or has started another program there. Otherwise
-/// returns the outcome of the command's earlier job, if there is one.
-///
-/// Any other outcome may precede a retry, which must not be refused. That includes `returned`, because the library
-/// does not see whether `main` has returned an error.
-pub(super) fn refuse_second_job(
-    dir: &Path,
-    program: Option<&Path>,
-    has_started_before: bool,
-) -> Result<Option<String>, JobError> {
-    let read = |name| fs::read_to_string(dir.join(name)).unwrap_or_default();
-    // A process keeps its id when a recovery restarts it. The peer of a Python script does not, so it writes this word.
-    let owner = read(LOCK);
-    let is_restarted =
-        !has_started_before && (owner == std::process::id().to_string() || owner == "restarting");
-    let (earlier, own) = (read(PROGRAM), program_path(program).unwrap_or_default().display().to_string());
-    let is_other_program = !earlier.is_empty() && earlier != own;
-    let why = match read(OUTCOME).trim() {
-        "" => {
-            drop(fs::create_dir_all(dir).and_then(|()| {
-                private_file().truncate(true).open(dir.join(PROGRAM))?.write_all(own.as_bytes())
-            }));
-            return Ok(None);
-        }
-        "repeated" => SECOND_JOB,
-        "finished" | "incomplete" if is_other_program || !is_restarted => SECOND_JOB,
-        "returned" if is_other_program => OTHER_PROGRAM,
-        _ if is_restarted => return Ok(None),
-        // The launcher takes none of the remaining outcomes for a success.
-        _ if is_other_program => return Err(JobError::Settings(OTHER_PROGRAM.into())),
-        outcome => return Ok(Some(outcome.to_owned())),
-    };
-    // A script may ignore this process's exit status.
-    if let Ok(record) = RecordFiles::open(dir) {
-        record.set_outcome(RecordedOutcome::Repeated);
-    }
-    Err(JobError::Settings(why.into()))
 }
 
 /// Whether the savepoint location has made the peer fail. An outage only pauses it, but errors may mention that too.
@@ -262,7 +208,7 @@ fn print_totals(job: &JobReport, dir: &Path) {
     }
 }
 
-fn private_file() -> OpenOptions {
+pub(super) fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options
@@ -319,50 +265,6 @@ mod tests {
         assert!(is_refusal(&StartError::Join(foreign.into()).into()));
         let outage = "this peer runs no actors until it can read the savepoint location /saved: timed out";
         assert!(!is_refusal(&JobError::Call(crate::error::unavailable(outage))));
-    }
-
-    #[test]
-    fn only_a_process_that_has_restarted_itself_may_open_a_finished_job() {
-        let dir = tempfile::tempdir().unwrap();
-        assert!(refuse_second_job(dir.path(), None, false).is_ok());
-        RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
-        assert!(refuse_second_job(dir.path(), None, false).is_ok());
-        assert!(refuse_second_job(dir.path(), None, true).is_err());
-        RecordFiles::open(dir.path()).unwrap().set_outcome(RecordedOutcome::Finished);
-        fs::write(dir.path().join(LOCK), "0").unwrap();
-        for _ in 0..2 {
-            assert!(refuse_second_job(dir.path(), None, false).is_err());
-            assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap(), "repeated\n");
-        }
-    }
-
-    #[test]
-    fn an_unfinished_job_is_reported_unless_the_process_has_restarted_itself() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(refuse_second_job(dir.path(), None, true).unwrap(), None);
-        drop(RecordFiles::open(dir.path()).unwrap());
-        assert_eq!(refuse_second_job(dir.path(), None, false).unwrap(), None);
-        fs::write(dir.path().join(LOCK), "0").unwrap();
-        assert_eq!(refuse_second_job(dir.path(), None, false).unwrap().as_deref(), Some("running"));
-    }
-
-    #[test]
-    fn another_program_is_neither_a_retry_nor_a_restart() {
-        let cases = [("returned", "0"), ("finished", "restarting"), ("failed", "0"), ("running", "0")];
-        for ((outcome, owner), left) in cases.into_iter().zip(["repeated", "repeated", "failed", "running"]) {
-            let dir = tempfile::tempdir().unwrap();
-            let is_refused =
-                |program: &str| refuse_second_job(dir.path(), Some(program.as_ref()), false).is_err();
-            assert!(!is_refused("a/job"));
-            for (name, text) in [(OUTCOME, outcome), (LOCK, owner)] {
-                fs::write(dir.path().join(name), text).unwrap();
-            }
-            assert_eq!([is_refused("./a/job"), is_refused("b/job")], [false, true], "{outcome}");
-            assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap().trim(), left);
-            // The launcher begins a new command, which may resume the job with another program.
-            fs::remove_file(dir.path().join(OUTCOME)).unwrap();
-            assert!(!is_refused("b/job"));
-        }
     }
 
     #[test]

@@ -14,9 +14,8 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
-use crate::job::record::{
-    RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, local_command, refuse_second_job,
-};
+use crate::job::record::{RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, local_command};
+use crate::job::second_job::{claim_command, refuse_second_job};
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, launcher, progress_bar, restart, signals};
 use crate::peer::job_host::Launch;
@@ -116,7 +115,8 @@ impl Job {
         }
         let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-            refuse_second_job(dir, described.program.as_deref(), HAS_STARTED.swap(true, Ordering::Relaxed))?
+            let is_other_program = claim_command(described.program.as_deref());
+            refuse_second_job(dir, is_other_program, HAS_STARTED.swap(true, Ordering::Relaxed))?
         } else {
             None
         };

@@ -346,7 +346,9 @@ fn a_run_does_not_join_another_job_through_its_token_and_savepoint_location() {
     let first = desk.start(&["-n", "1", "--token-file", "token"]);
     first.expect("squares: 9/10 done", 1);
     // The same command may have another environment.
-    for options in [&[][..], &["--env", "SEED=2"], &["--discard", "--env", "SEED=2"]] {
+    let respelled = format!("STANDIN_SAVEPOINTS=file://{}/.", desk.path("saved").display());
+    for options in [&[][..], &["--env", "SEED=2"], &["--discard", "--env", "SEED=2"], &["--env", &respelled]]
+    {
         let other = desk.start(&[&["-n", "1", "--token-file", "token"], options].concat());
         other.exits(1, &["nothing was started: another job is running", "choose a new location"]);
     }

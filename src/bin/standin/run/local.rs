@@ -26,8 +26,8 @@ use super::location_claim::LocationClaim;
 use super::next_command::quoted;
 use super::plan::{self, KeptRun, RunIntent};
 use super::program::{
-    DeathWatch, JobProgram, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE, SUPERVISED_VARIABLE,
-    cluster_variables,
+    DeathWatch, FIRST_PROGRAM_VARIABLE, JobProgram, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE,
+    SUPERVISED_VARIABLE, cluster_variables,
 };
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
 use super::{DEFAULT_PORT, LauncherSignals, RunOrder, job_token, local_resources, read_bounded};
@@ -187,7 +187,7 @@ async fn open_job(
     let held = resumed.as_ref().map(|run| Token::load(run.dir.join("token"))).transpose();
     let held = held.map_err(|e| format!("cannot resume the job: {e}"))?;
     let token = job_token(order.token_file, held.or_else(|| program.token.clone()))?;
-    let claim = LocationClaim::take(&token, &program.origin())
+    let claim = LocationClaim::take(&token, program.savepoints().map(String::as_str))
         .map_err(|why| format!("nothing was started: {why}"))?;
     for run in discarded {
         LockedRunDir::open(&run.dir).await?.delete()?;
@@ -407,6 +407,7 @@ impl LocalLauncher {
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
             .env(SUPERVISED_VARIABLE, format!("{intent}-{:x}", self.command_id))
+            .env(FIRST_PROGRAM_VARIABLE, self.program.dir().join(format!("first-program-{}", label(slot))))
             .env(super::HOST_VARIABLE, format!("process {}", label(slot)))
             .envs(self.has_fixed_ids.then(|| ("STANDIN_NODE", node_id(slot))))
             .env("STANDIN_TOKEN_FILE", &self.token_file)

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 
 use standin::identity::Token;
+use standin::savepoint::Location;
 
-use super::origin::JobOrigin;
 use super::plan::{self, RunRefusal};
 
 /// Holds a socket's name. Unlike a lock file, that depends on no directory, and ends with the process.
@@ -16,8 +16,10 @@ pub struct LocationClaim {
 
 impl LocationClaim {
     /// Fails only if another run on this machine has the claim.
-    pub fn take(token: &Token, origin: &JobOrigin) -> Result<Self, RunRefusal> {
-        let bound = origin.savepoints.as_ref().map(|location| {
+    pub fn take(token: &Token, location: Option<&str>) -> Result<Self, RunRefusal> {
+        let bound = location.map(str::trim).map(|text| {
+            // The processes know the location by this name, however it is spelled.
+            let location = Location::open(text).map_or_else(|_| text.to_owned(), |it| it.to_string());
             // Other users can see the name.
             let name = blake3::hash(format!("{} {location}", token.expose()).as_bytes());
             bind(&format!("standin-run-{name}"))

@@ -53,7 +53,7 @@ exec 3>&2 2>/dev/null
     set -- "$dir" "$program" "$@"
     eval "unset STANDIN_RUN_SETUP STANDIN_RUN_RUNNER; $STANDIN_RUN_SETUP"
     export STANDIN_TOKEN_FILE="$1/token" STANDIN_SETTINGS="$1/settings.toml" STANDIN_DATA_DIR="$1/data"
-    export STANDIN_PROGRAM="$2" PYTHONHASHSEED="${PYTHONHASHSEED:-0}"
+    export STANDIN_PROGRAM="$2" _STANDIN_FIRST_PROGRAM="$1/first-program" PYTHONHASHSEED="${PYTHONHASHSEED:-0}"
     [ ! -d "$1/rescue" ] || export STANDIN_SAVEPOINTS="$1/rescue" STANDIN_RECOVER_AFTER=never
     shift 2
     exec "$@"
@@ -115,7 +115,7 @@ start() {
     is_ours && [ ! -e "$dir/stopped" ] && ! is_running && [ "$(exit_status)" = "$1" ] || return 0
     require_unused_data
     enter_work
-    rm -f "$dir/running" "$dir/status" "$dir/pid" "$dir/data/standin-outcome" || exit 1
+    rm -f "$dir/running" "$dir/status" "$dir/pid" "$dir/first-program" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     # The runner overwrites this block, which works even if the program has filled the disk.
