@@ -246,6 +246,44 @@ fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() 
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_an_input_that_changes_while_a_detached_map_runs_repeats_only_its_task() {
+    let script =
+        r#"echo >>"$1.runs"; case $1 in */b) until [ -e "$GATES/go" ]; do sleep 0.1; done ;; esac; cat "$1""#;
+    for attaches in [false, true] {
+        let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+        let [a, b, c] = ["a", "b", "c"].map(|name| {
+            lab.desk.write(name, "old\n");
+            lab.desk.path(name).display().to_string()
+        });
+        let map = |options| lab.map(&format!("--each x={a},{c},{b} {options}"), &["--shell", script]);
+        let first = map("");
+        first.expect("old\n", 2);
+        first.signal(Signal::INT);
+        let output = first.exits(130, &["detached"]);
+        let attach = format!("--attach {}", &output.split_once("its id is ").unwrap().1[..12]);
+        lab.desk.write("a", "corrected\n");
+        map("").exits(1, &["nothing was started", "/a has changed", "use --resume", &attach]);
+        let next = if attaches {
+            let attached = lab.desk.standin(&format!("run {attach}"));
+            attached.expect("/a has changed", 1);
+            lab.desk.write("go", "");
+            attached.ends(0, &["stays on the hosts, because an input has changed"]);
+            assert_eq!(attached.stdout(), "old\nold\nold\n");
+            map("")
+        } else {
+            let resumed = map("--resume");
+            resumed.expect("corrected\n", 1);
+            lab.desk.write("go", "");
+            resumed
+        };
+        next.exits_with(0);
+        assert_eq!(next.stdout(), "corrected\nold\nold\n");
+        assert_eq!(["a.runs", "c.runs"].map(|name| lab.desk.read(name).len()), [2, 1]);
+    }
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_moved_input_survives_a_kill_and_the_deletion_of_the_job() {
     let StoppedAtEnd(lab) = &StoppedAtEnd(Lab::new());
     let script = r#"mv "$1" "$TASK_OUT"; touch "$GATES/waits"; sleep 600"#;

@@ -162,9 +162,7 @@ impl RecordFile {
     /// A reader of the previous file notices that it has been replaced.
     pub fn create(data_dir: &Path) -> io::Result<Self> {
         let path = path_in(data_dir);
-        for old in [&path, &directory_file(data_dir)] {
-            drop(fs::remove_file(old));
-        }
+        drop(fs::remove_file(&path));
         drop(
             std::env::current_dir()
                 .and_then(|dir| fs::write(directory_file(data_dir), dir.as_os_str().as_bytes())),

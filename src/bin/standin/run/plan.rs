@@ -10,6 +10,7 @@ mod steps;
 use std::fmt;
 use std::path::PathBuf;
 
+use super::manifest::short_id;
 use super::next_command::quoted;
 use super::origin::JobOrigin;
 pub use hosts::{
@@ -132,12 +133,25 @@ pub fn arguments_refusal() -> RunRefusal {
     }
 }
 
+/// Waiting is no remedy for a different job, which would then recover the other's results from the location.
 pub fn shared_location_refusal() -> RunRefusal {
     RunRefusal {
-        why: "another job is running on this machine with this token and savepoint location, and this one would join it"
+        why: "another job is running on this machine with this token and savepoint location, which together identify \
+              a job. If this is the same one, stop its other command first"
             .into(),
-        remedies: vec![RunRemedy::StopLauncher, RunRemedy::NewLocation],
+        remedies: vec![RunRemedy::NewLocation],
     }
+}
+
+/// A map needs a new run because of this change. That restarts its running tasks, so the user must ask for it.
+pub fn check_restart(plan: &RunPlan, intent: RunIntent, change: &str) -> Result<(), RunRefusal> {
+    let Some(job) =
+        plan.latest.as_ref().filter(|_| plan.start == RunStart::Attach && intent != RunIntent::Resume)
+    else {
+        return Ok(());
+    };
+    let why = format!("{change} since its task ran. Repeating that task restarts the job's running tasks");
+    refuse(&why, &[RunRemedy::Resume, RunRemedy::Attach(short_id(&job.id).into())])
 }
 
 /// `--discard` deletes no savepoints, so the new job would recover the results of the `held` one that it deletes.

@@ -94,6 +94,7 @@ impl Fleet {
                 names.join(", ")
             ));
         }
+        let mut is_outdated = false;
         if manifest.is_map && role == RunRole::Watcher {
             let text =
                 "only its owner's --attach or its own `standin map` command delivers the results of this job";
@@ -102,6 +103,7 @@ impl Fleet {
             }
             self.console.notify(text);
         } else if let Some(change) = self.find_changed_input(&plan, &surveys).await {
+            is_outdated = true;
             self.console.notify(&format!(
                 "{change} since its task ran, and these are the earlier results; to compute new ones, run the \
                  original `standin map` command"
@@ -122,7 +124,7 @@ impl Fleet {
             None => None,
         };
         let output = output.filter(|_| map.is_none());
-        let delivery = RunDelivery { output, selects_output: false, map: map.as_mut() };
+        let delivery = RunDelivery { output, selects_output: false, map: map.as_mut(), is_outdated };
         let launcher = Rc::new(HostLauncher::new(self, *plan, &manifest, role, token, source, &surveys));
         launcher.begin(&surveys, order).await?;
         let end = launcher.follow(&surveys, order, delivery).await?;

@@ -24,6 +24,8 @@ pub struct RunDelivery<'a> {
     /// Whether `output` also names the directory on the hosts. Otherwise they send the one with which the job has run.
     pub selects_output: bool,
     pub map: Option<&'a mut Delivery>,
+    /// Whether an input has changed. The job is then kept, so that a resume repeats only the affected tasks.
+    pub is_outdated: bool,
 }
 
 pub struct RunFinish<'a> {
@@ -84,18 +86,21 @@ impl RunFinish<'_> {
         };
         let delivered = collected.and(printed).and(fetched);
         console.summarize(self.supervisor.summary(&self.end, advice), None);
-        self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true)).await;
+        self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true), delivery.is_outdated)
+            .await;
         delivered.map(|_| self.end)
     }
 
     /// `has_all_files` says that every host has delivered its output files.
-    async fn clean_up(&mut self, is_delivered: bool, has_all_files: bool) {
+    async fn clean_up(&mut self, is_delivered: bool, has_all_files: bool, is_outdated: bool) {
         let (launcher, console) = (self.launcher, &self.launcher.fleet.console);
         let reason_to_keep = self.supervisor.reason_to_keep(has_all_files);
+        let reason_to_keep = reason_to_keep.or_else(|| is_outdated.then(|| "an input has changed".into()));
         let cleanup = match launcher.followed.cleanup(&self.end, is_delivered, reason_to_keep.is_none()) {
             RunCleanup::Keep(_) if launcher.start == RunStart::NewJob && !launcher.may_have_data().await => {
                 RunCleanup::Delete
             }
+            RunCleanup::Keep(RunPhase::Delivered) if is_outdated => RunCleanup::Keep(RunPhase::Reported),
             cleanup => cleanup,
         };
         let phase = match cleanup {

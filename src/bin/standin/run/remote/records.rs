@@ -34,10 +34,9 @@ async fn next_record(session: &mut SshSession) -> Result<Option<ResultRecord>, S
 }
 
 impl Fleet {
-    /// If this plan delivers the results of a finished map, says which input file has changed since its task ran.
+    /// Says which input file of a map has changed since its task ran, unless the plan begins a run, which checks that.
     pub(super) async fn find_changed_input(&self, plan: &RunPlan, surveys: &Surveys) -> Option<String> {
-        let is_finished = plan.start == RunStart::Collect(RunEnd::Finished);
-        let job = plan.latest.as_ref().filter(|job| job.is_map && is_finished)?;
+        let job = plan.latest.as_ref().filter(|job| job.is_map && plan.start != RunStart::Resume)?;
         let reachable = Vec::from_iter((0..surveys.len()).filter(|slot| surveys[*slot].is_ok()));
         let script = |_| HostScript::of(["find_changed_input", &plan.run.to_string()]);
         let replies = self.request(&job.id, &reachable, script).await;

@@ -163,8 +163,9 @@ impl Fleet {
         };
         let wanted = program.wanted(order.intent);
         let (mut plan, mut identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
-        if self.find_changed_input(&plan, &surveys).await.is_some() {
+        if let Some(change) = self.find_changed_input(&plan, &surveys).await {
             // Only a new run repeats the task.
+            plan::check_restart(&plan, order.intent, &change).map_err(|why| unchanged(why.to_string()))?;
             let wanted = WantedJob { intent: RunIntent::Resume, redoes: true, ..wanted };
             (plan, identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
         }
@@ -187,6 +188,7 @@ impl Fleet {
             output: source.program.output().map(Into::into),
             selects_output: matches!(plan.start, RunStart::Collect(_)),
             map: map.map(|map| &mut map.delivery),
+            is_outdated: false,
         };
         let manifest = source.manifest.clone();
         let launcher = Rc::new(HostLauncher::new(self, plan, &manifest, role, token, Some(source), &surveys));
@@ -310,7 +312,8 @@ impl HostLauncher {
                 installed
             }
             RunStart::Resume => {
-                if held.any(|job| job.origin.has_other_files(&source.manifest.origin)) {
+                // A map checks the files of its tasks itself.
+                if held.any(|job| !job.is_map && job.origin.has_other_files(&source.manifest.origin)) {
                     console.notify(
                         "the files of --send have changed; finished tasks have used the old ones, and are repeated \
                          only if a stage says so",
