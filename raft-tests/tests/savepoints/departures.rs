@@ -4,13 +4,14 @@ use futures_util::future::join_all;
 use standin::actor::ActorRef;
 use standin::job::{self, Job, JobError, Task};
 use standin::testing::{IdenticalMachines, MemoryLocation, World};
-use standin::{Builder, Peer};
+use standin::{Builder, Peer, Placement};
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::site::{COUNTERS, Faults, RECOVER_AFTER, Site};
 use crate::support::log::Log;
-use crate::support::{Add, Counter, PATIENCE, on_simulated_ground, until};
+use crate::support::{Add, AddSlowly, Counter, PATIENCE, on_simulated_ground, until};
 
 #[test]
 fn the_last_savepoint_of_a_cluster_has_the_calls_that_were_answered_during_its_departure() {
@@ -56,6 +57,39 @@ fn the_last_savepoint_of_a_cluster_has_the_calls_that_were_answered_during_its_d
                     "seed {seed}: counter {key} has {sum} of {answered}"
                 );
             }
+        });
+    }
+}
+
+#[test]
+fn the_last_savepoint_follows_a_slow_store_an_outage_and_a_long_message() {
+    let slow = Faults { upload: Duration::from_secs(5), ..Faults::default() };
+    let outage = Faults { writes: Some(ErrorKind::WouldBlock), ..Faults::default() };
+    // The outage must not fence the cluster.
+    let recover_after = Duration::from_secs(30);
+    for (faults, message_ms) in [(slow, 0), (outage, 0), (Faults::default(), 3000)] {
+        on_simulated_ground(async {
+            let mut site = Site::running(38, 3, Some(recover_after)).await;
+            let peer = site.peer(0);
+            let counter = peer.create("busy", Counter { n: 0 }, Placement::Here).await.unwrap();
+            site.set_faults(0..3, faults);
+            let drain = async |machine: usize| {
+                sleep(Duration::from_millis(100) * (1 + machine as u32)).await;
+                site.peer(machine).drain(Duration::from_secs(15)).await.unwrap();
+            };
+            let call = async {
+                let answer = peer.ask(&counter, AddSlowly(1, message_ms)).await.unwrap();
+                sleep(Duration::from_millis(8500 - message_ms)).await;
+                site.set_faults(0..3, Faults { writes: None, ..faults });
+                answer
+            };
+            let (_, answer) = tokio::join!(join_all((0..3).map(drain)), call);
+            drop(peer);
+            site.destroy(0..3);
+            site.set_faults(0..3, Faults::default());
+            site.start(0..3).await;
+            sleep(recover_after * 2).await;
+            assert_eq!(site.formed(0..3).await.ask(&counter, Add(0)).await.unwrap(), answer, "{faults:?}");
         });
     }
 }

@@ -247,6 +247,6 @@ async fn who_comes_to_a_leaving_peer_is_saved_though_another_is_at_a_long_messag
         }
         rig.stage.go.strike();
     };
-    soon(async { tokio::join!(rig.host.save_all(), comes) }).await;
+    soon(async { tokio::join!(rig.host.save_all(true), comes) }).await;
     assert_eq!(reply(busy).await, Ok(10));
 }

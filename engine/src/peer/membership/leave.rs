@@ -73,7 +73,7 @@ impl Peer {
     /// keep their votes and copies, and a majority of their disks can restart the cluster.
     ///
     /// With [savepoints](crate::Builder::savepoints), the peer first waits up to half of `deadline` for a new
-    /// savepoint. If all peers leave, they then wait for another one, which has their final checkpoints.
+    /// savepoint. If all peers leave, they wait up to three quarters of it for one with their final checkpoints.
     ///
     /// A handler that runs on this peer must not await this method, because the method waits for the handler to return.
     /// Call it from a separate task (`tokio::spawn`) and let the handler return.
@@ -204,22 +204,26 @@ impl Shared {
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
             crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
-        let mut has_savepoint = false;
+        let mut all_leave = false;
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
-            has_savepoint = self.savepoint_before_leaving(half()).await;
+            all_leave = self.savepoint_before_leaving(half()).await;
         }
         let drains = departure.intent() == Some(Intent::Removal);
-        let moved_by = end - end.saturating_duration_since(Instant::now()) / 4;
-        if drains && tokio::time::timeout_at(moved_by, self.drain()).await.is_err() {
+        let three_quarters = || end - end.saturating_duration_since(Instant::now()) / 4;
+        let moved_by = three_quarters();
+        let is_overdue = drains && tokio::time::timeout_at(moved_by, self.drain()).await.is_err();
+        if is_overdue {
             crate::warn!(node = %self.own.node, "leaving before every actor could move");
         }
         let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
-        drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
-        if has_savepoint {
+        let saved_by = if drains { saved_by.max(moved_by) } else { saved_by };
+        drop(tokio::time::timeout_at(saved_by, self.save_all(!is_overdue)).await);
+        let may_be_last = departure != Departure::End && self.can_take_last_savepoint();
+        if may_be_last {
             // An actor that started during the wait for the last savepoint would get no final checkpoint.
             self.hosting.close();
-            drop(tokio::time::timeout_at(saved_by, self.save_all()).await);
+            drop(tokio::time::timeout_at(saved_by, self.save_all(!is_overdue)).await);
         }
         drop(tokio::time::timeout_at(half(), self.hosting.until_stops_are_flushed()).await);
         let unsaved = self.hosting.host.unsaved();
@@ -228,8 +232,8 @@ impl Shared {
             let (node, count) = (&self.own.node, unsaved.len());
             crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
         }
-        if has_savepoint {
-            self.savepoint_if_all_leave(half()).await;
+        if may_be_last {
+            self.last_savepoint(all_leave, three_quarters()).await;
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
         let had_lease = self.gate.is_open();
@@ -328,7 +332,7 @@ impl Shared {
     }
 
     /// Has every actor here write its last checkpoint.
-    async fn save_all(&self) {
+    async fn save_all(&self, awaits_moves: bool) {
         // Where this takes long, an actor that came at the last moment would have no time left for one. And peers
         // that leave at the same time keep their votes only while the leader knows that this one is leaving too.
         let announces = async {
@@ -340,7 +344,7 @@ impl Shared {
             biased;
             // Actors cannot write a checkpoint without their runtime.
             () = self.leavers.runtime_ended() => self.hosting.host.stop_all(),
-            () = self.hosting.host.save_all() => {}
+            () = self.hosting.host.save_all(awaits_moves) => {}
             () = announces => {}
         }
     }
