@@ -73,6 +73,20 @@ fn delivered_files_leave_the_job_and_are_computed_again_only_if_they_are_missing
 }
 
 #[test]
+fn a_released_file_that_another_result_has_replaced_is_not_reused_although_its_size_and_time_are_equal() {
+    let desk = Desk::new();
+    let script = r#"[ "$1" != fails ] || exec test -e fixed
+        cd "$TASK_OUT"; echo "$1" >large; truncate -s 70M large; touch -d 2020-01-01 large"#;
+    let run =
+        |input: &str| desk.map_shell(&format!("--attempts 1 --each x={input},fails --output o"), script);
+    run("a").exits_with(70);
+    run("b").exits_with(70);
+    desk.write("fixed", "");
+    run("a").exits_with(0);
+    assert_eq!(fs::read(desk.path("o/large")).unwrap()[0], b'a');
+}
+
+#[test]
 fn a_moved_input_survives_a_kill_after_its_command() {
     let desk = Desk::new();
     desk.write("only", "copy");

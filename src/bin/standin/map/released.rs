@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
 
 use standin::job::StoredBytes;
 
@@ -22,7 +23,7 @@ const BATCH_BYTES: u64 = 64 << 20;
 
 type ShortHash = [u8; 16];
 
-/// The hash of a handle, and that of the sizes and times of its delivered files. Later releases must read it.
+/// The hash of a handle, and that of the state of its delivered files. Later releases must read it.
 type DeliveryReceipt = [ShortHash; 2];
 
 #[derive(Default)]
@@ -66,12 +67,16 @@ impl ReleasedFiles {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The times are those that the file system reports, because it may have rounded them.
+    /// The times are those that the file system reports, because it may have rounded them. A task chooses the size and
+    /// the modification time, so only a file's creation shows that another result has not replaced it.
     fn state_of(&self, result: &CommandOutput) -> Option<ShortHash> {
         let mut state = vec![];
         for file in &result.files {
             let found = self.output.join(file.name()).metadata().ok()?;
-            let numbers = [found.len().cast_signed(), found.mtime(), found.mtime_nsec()];
+            let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let creation = created.map_or(found.ino(), |time| time.as_nanos() as u64);
+            let numbers =
+                [found.len().cast_signed(), found.mtime(), found.mtime_nsec(), creation.cast_signed()];
             state.extend(numbers.into_iter().flat_map(i64::to_le_bytes));
         }
         Some(short_hash(&state))
