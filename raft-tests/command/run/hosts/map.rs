@@ -246,6 +246,31 @@ fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() 
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_colleagues_map_with_another_script_neither_gets_nor_deletes_a_finished_job() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script =
+        |name| format!(r#"touch "$GATES/waits"; until [ -e "$GATES/go" ]; do sleep 0.1; done; echo {name}"#);
+    let (options, command) = ("--send fit.sh --each x=1", ["--", "sh", "fit.sh", "{}"]);
+    lab.desk.write("fit.sh", &script("owner"));
+    let first = lab.map(options, &command);
+    lab.desk.wait_for_files(&["waits"]);
+    first.signal(Signal::INT);
+    first.exits(130, &["detached"]);
+    lab.desk.write("go", "");
+    wait_until("the job has finished", || lab.processes("map-host").is_empty());
+    lab.desk.write("fit.sh", &script("colleague"));
+    let mut other =
+        lab.desk.map_command(&format!("--hosts hosts -F ssh-config --port {} {options}", lab.port));
+    other.args(command).env("XDG_STATE_HOME", lab.desk.path("another computer"));
+    Launcher::start(&mut other).exits(1, &["nothing was started", "from another computer", "another --name"]);
+    lab.desk.write("fit.sh", &script("owner"));
+    let collected = lab.map(options, &command);
+    collected.ends(0, &["1 reused"]);
+    assert_eq!(collected.stdout(), "owner\n");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_an_input_that_changes_while_a_detached_map_runs_repeats_only_its_task() {
     let script =
         r#"echo >>"$1.runs"; case $1 in */b) until [ -e "$GATES/go" ]; do sleep 0.1; done ;; esac; cat "$1""#;

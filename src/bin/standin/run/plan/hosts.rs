@@ -159,6 +159,11 @@ impl<'a> JobView<'a> {
         self.holders.first().map_or("", |holder| &holder.listed.label)
     }
 
+    /// Whether another computer has begun all its runs. A colleague's job can have the name of the user's own.
+    fn is_foreign(&self) -> bool {
+        self.latest.owner.is_some() && self.receipt.owned.is_none()
+    }
+
     fn attach_remedy(&self) -> RunRemedy {
         Attach(short_id(&self.latest.id).into())
     }
@@ -360,6 +365,16 @@ fn continue_job(
         );
         return refuse(&why, &[OriginalArguments, IgnoreArguments, job.attach_remedy(), OtherName, Discard]);
     }
+    // Only `--resume` may give the results of other files to a computer that has never had those.
+    let is_plain = matches!(wanted.intent, RunIntent::Run | RunIntent::Continue);
+    if is_plain && job.is_foreign() && job.latest.origin.has_other_files(&wanted.origin) {
+        let why = format!(
+            "the hosts hold a job with this name, but with other files and from another computer: the job {}. Unless \
+             it is yours, take the first choice",
+            job.latest.describe()
+        );
+        return refuse(&why, &[OtherName, job.attach_remedy(), Resume]);
+    }
     let start = match wanted.intent {
         RunIntent::Continue | RunIntent::Resume if is_outdated => Ok(RunStart::Resume),
         RunIntent::Resume if wanted.redoes => Ok(RunStart::Resume),
@@ -403,8 +418,13 @@ fn run(job: &JobView<'_>, wanted: &WantedJob, identity: &ProgramIdentity) -> Res
     let why = format!("{difference}. {state}It is the job {}", job.latest.describe());
     let is_alive = outcome.is_some() || job.is_running();
     let can_roll = job.is_running() && check_roll(job, identity).is_ok();
-    let remedies =
-        [is_alive.then(|| job.attach_remedy()), can_roll.then_some(Roll), Some(Resume), Some(Discard)];
+    let remedies = [
+        job.is_foreign().then_some(OtherName),
+        is_alive.then(|| job.attach_remedy()),
+        can_roll.then_some(Roll),
+        Some(Resume),
+        Some(Discard),
+    ];
     refuse(&why, &Vec::from_iter(remedies.into_iter().flatten()))
 }
 
