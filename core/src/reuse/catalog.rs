@@ -75,12 +75,15 @@ pub enum Rejection {
     Parameters(Vec<String>),
 }
 
+/// A reason for repeated work is sought in this many groups, because the inputs of each must be read.
+const MAX_REJECTED: usize = 8;
+
 #[derive(Debug, Default)]
 pub struct GroupSelection {
     /// The groups whose work may be reused, starting with the best.
     pub groups: Vec<usize>,
-    /// The most similar other group that still holds work.
-    pub rejected: Option<(usize, Rejection)>,
+    /// The most similar other groups that still hold work, starting with the closest.
+    pub rejected: Vec<(usize, Rejection)>,
 }
 
 pub struct ReuseCatalog {
@@ -295,7 +298,9 @@ impl ReuseCatalog {
             rejected: rejected
                 .into_iter()
                 .map(|(_, why, group)| (group, why))
-                .find(|(group, _)| holds_work(*group)),
+                .filter(|(group, _)| holds_work(*group))
+                .take(MAX_REJECTED)
+                .collect(),
         }
     }
 

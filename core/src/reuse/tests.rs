@@ -64,7 +64,7 @@ impl StoredStages {
         for ((declaration, inputs), count) in stages.iter().zip(1..) {
             let own = declare(declaration);
             let GroupSelection { groups, rejected } = catalog.select(&own, self.resumes);
-            self.rejection = rejected.map(|(_, why)| why);
+            self.rejection = rejected.into_iter().next().map(|(_, why)| why);
             for group in &groups {
                 let keys = catalog.unindexed(*group);
                 let lists = self.stages.iter().filter(|(key, ..)| keys.contains(key));

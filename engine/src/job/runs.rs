@@ -108,10 +108,11 @@ impl Job {
     /// A misspelled name would leave the results in place that the user wants to replace.
     pub(super) async fn check_redo(&self) -> Result<(), JobError> {
         for Redo { stage, .. } in &self.inner.resume.redo {
-            if !self.host().has_declared_stages() || !self.current_run().await?.has_stage_named(stage) {
+            if !self.host().has_declared_stages() || !self.current_run().await?.can_redo(stage) {
                 return Err(JobError::Settings(format!(
                     "cannot redo {stage:?}, because this job has no results by content under that name. A stage in a \
-                     loop or scope needs the outermost name; `standin tasks` lists the stages"
+                     loop or scope needs the outermost name; `standin tasks` lists the stages. Correct or remove \
+                     --redo, or the setting `redo` (STANDIN_REDO)"
                 )));
             }
         }

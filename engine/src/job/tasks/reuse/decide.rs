@@ -67,7 +67,7 @@ pub(super) async fn decide(
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
     decider.found = decider.find(&selection.groups, decider.digests.clone()).await?;
     decider.take_unfinished_scope().await?;
-    if let Some((group, why)) = selection.rejected {
+    for (group, why) in selection.rejected {
         decider.count_rejected(group, why).await?;
     }
     decider.apply_redo();
@@ -151,9 +151,9 @@ impl Decider<'_> {
         Ok(())
     }
 
-    /// Counts the tasks that run again only because of `why`.
+    /// Counts the tasks that run again only because of `why`, unless a closer group has had some of them.
     async fn count_rejected(&mut self, group: usize, why: Rejection) -> Result<(), JobError> {
-        if self.found.iter().all(Option::is_some) {
+        if self.summary.rejected.is_some() || self.found.iter().all(Option::is_some) {
             return Ok(());
         }
         let unused = self.find(&[group], self.digests.clone()).await?;

@@ -105,10 +105,12 @@ impl CurrentRun {
         self.families.contains_key(family)
     }
 
-    /// Whether an earlier run has had a stage or loop with this name, outside any loop.
-    pub(in crate::job) fn has_stage_named(&self, name: &str) -> bool {
+    /// Whether an earlier run has had a stage or loop with this name, outside any loop. A new job computes
+    /// everything anyway.
+    pub(in crate::job) fn can_redo(&self, name: &str) -> bool {
         let start = super::open::digest_of_name(name);
-        self.families.keys().any(|family| family.starts_with(&start) && !family.contains('@'))
+        !self.is_resume()
+            || self.families.keys().any(|family| family.starts_with(&start) && !family.contains('@'))
     }
 
     pub(super) async fn log(&self, peer: &Peer, key: &str) -> Result<LogSlice, JobError> {
