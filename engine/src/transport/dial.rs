@@ -113,6 +113,14 @@ async fn connect(
         None => at(&e),
     })?;
     let remote = shared.port.decode_hello(&answer, hello).map_err(|e| at(&e));
+    if let (Some(expected), Ok(remote)) = (&key.node_id, &remote)
+        && *expected != remote.node_id
+        && shared.check_name(peer_name(&connection).as_ref(), remote).is_ok()
+    {
+        // This is no intruder: a replacement often has the address of a lost machine.
+        congestion::close(&connection, CLOSE_DONE, b"");
+        return Err(at(&format!("that address now belongs to {}", remote.node_id)));
+    }
     match remote.and_then(|remote| examine(shared, key, &connection, &remote).map(|()| remote)) {
         Ok(remote) => {
             shared.credentials.note_end(&remote.node_id, &connection);
@@ -146,10 +154,6 @@ fn examine(
     if let Err(refusal) = shared.check_name(peer_name(connection).as_ref(), remote) {
         shared.refuse(connection, &refusal);
         return not_sent(refusal.to_string());
-    }
-    if key.node_id.as_ref().is_some_and(|expected| *expected != remote.node_id) {
-        congestion::close(connection, CLOSE_DONE, b"");
-        return not_sent(format!("that address now belongs to {}", remote.node_id));
     }
     if let Some(by) = shared.newest.retired(&remote.node_id, remote.incarnation) {
         shared.refuse(connection, &Refusal::Retired { by });
