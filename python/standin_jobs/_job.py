@@ -166,8 +166,10 @@ class Job:
     With settings or under the launcher, a script has one job, unless it changes `data-dir` and any `savepoints`.
     Without settings, it can have any number. Each runs on this machine, and keeps its finished work in
     `~/.local/state/standin` until the script exits without an uncaught exception or a failed task. The script, its
-    arguments and its directory identify that work, or else the notebook and its first stage. The setting `data-dir`
-    alone selects another place, which is never deleted.
+    arguments and its directory identify that work. In a notebook, the name of the first stage does, with at least half
+    of its inputs. The work is deleted there when the cell that finishes the job succeeds, or when the kernel exits and
+    no cell has failed since the job was opened. The setting `data-dir` alone selects another place, which is never
+    deleted.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
@@ -255,7 +257,7 @@ class Job:
         call["name"] = options.get("name") or _name_of(function)
         name = str(call["name"])
         setup = _setup(options.get("initializer"), options.get("initargs", ())) or self._setup
-        peer, items, modules = session.peer(name), list(inputs), LocalModules()
+        items, modules = list(inputs), LocalModules()
         if session.is_positional:
             call["bindings"] = bindings_check(name, function if options.get("check_bindings", True) else None)
         with anonymous_file() as file:
@@ -270,7 +272,7 @@ class Job:
             for text in writer.warnings:
                 warnings.warn(text, RuntimeWarning, stacklevel=3)
             maker = KeyMaker(namesakes(writer.used_classes.values()))
-            call["keys"] = _keys(items, options.get("key"), maker)
+            call["keys"] = keys = _keys(items, options.get("key"), maker)
             call["handles"] = writer.handles
             computation = Computation(maker, [*self._ignored, *variable_names(options.get("ignore", ()))])
             computation.add_stage_function(function, has_name=options.get("name") not in (None, "", _UNNAMED_ONCE))
@@ -281,7 +283,7 @@ class Job:
             _add_code(computation, writer, modules, session.is_positional)
             call["computation"] = self._describe(computation, function, len(items))
             writer.finish(self._environment(modules, computation, name))
-            responses = self._steps.request(peer, {"stage": call}, file)
+            responses = self._steps.request(session.peer(name, keys), {"stage": call}, file)
         if self._steps.is_in_scope:
             # Only the scope must be complete, because this process may skip its stages.
             return Results(responses, items, definitions, lambda: None)

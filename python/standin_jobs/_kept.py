@@ -1,7 +1,7 @@
 """The directory of a job without settings. It outlasts the script unless that has succeeded.
 
-An error after the `with` block must not cost the results, so the directory is deleted only when the script exits.
-`directory.rs` is the other end.
+An error after the `with` block must not cost the results, so the directory is deleted only when the script exits or
+the cell ends. `directory.rs` is the other end.
 """
 
 import atexit
@@ -15,6 +15,7 @@ from pathlib import Path
 
 from . import _process
 from ._ending import has_crashed, watch_exit
+from ._notebook import after_this_cell
 
 #: A script that runs more jobs in a row deletes the oldest ones early.
 _MAX_HELD = 16
@@ -58,13 +59,14 @@ class KeptJob:
             self._delete()
         elif not (has_succeeded and self._is_complete()):
             self._keep()
-        elif _process.is_interactive():
-            self._delete()
         else:
             _held.append(self)
-            watch_exit()
             if len(_held) > _MAX_HELD:
                 _held.pop(0)._delete()
+            if _process.is_interactive():
+                after_this_cell(_end_held)
+            else:
+                watch_exit()
 
     def release(self) -> None:
         self._lock.close()
@@ -85,8 +87,10 @@ class KeptJob:
         shutil.rmtree(trash, ignore_errors=True)
 
 
-@atexit.register
-def _end_held() -> None:
-    for job in _held:
-        if job._owner == os.getpid():
-            (job._keep if has_crashed() else job._delete)()
+def _end_held(has_succeeded: bool) -> None:
+    while _held:
+        if (job := _held.pop(0))._owner == os.getpid():
+            (job._delete if has_succeeded else job._keep)()
+
+
+atexit.register(lambda: _end_held(not has_crashed()))

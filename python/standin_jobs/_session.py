@@ -3,16 +3,20 @@
 import atexit
 import threading
 import weakref
+from collections.abc import Iterable
+from pathlib import Path
 
 from . import _process, _task
 from ._ending import has_crashed, watch_script
 from ._errors import REFUSED_STATUS, JobError
 from ._kept import KeptJob
+from ._notebook import FirstStage, last_error
 from ._peer import Peer, ResponseStream
 from ._settings import job_locations
 
 #: The locations of the jobs that this interpreter has started, however their blocks have ended.
 _started: set[str] = set()
+_sessions: "weakref.WeakSet[Session]" = weakref.WeakSet()
 
 
 class Session:
@@ -41,38 +45,60 @@ class Session:
         self._mutex = threading.RLock()
         self._peer: Peer | None = None
         self._kept: KeptJob | None = None
-        self._first_stage = ""
+        self._first_stage: FirstStage | None = None
+        self._earlier_error = last_error()
         self._is_closed = False
         #: The stages of the current run that are not complete, by their names, and the requests that are not closed.
         self._incomplete: list[str] = []
         self._streams: weakref.WeakSet[ResponseStream] = weakref.WeakSet()
         # An interactive session has no script, so its first stage tells its jobs apart.
-        if not self._is_lazy:
+        if self._is_lazy:
+            _sessions.add(self)
+        else:
             self._start()
 
     def _start(self) -> Peer:
-        keep = None if self.is_positional else f"{_process.notebook_name() * self._is_lazy}\n{self._first_stage}"
+        keep = None if self.is_positional else self._first_stage.key if self._first_stage else "\n"
         self._peer = Peer(keep, is_restart=self._peer is not None, is_verbose=self._is_verbose)
         atexit.unregister(self._close_at_exit)
         atexit.register(self._close_at_exit)
         self._incomplete = []
         if self._peer.directory:
             self._kept = KeptJob(self._peer.directory)
+            if self._first_stage:
+                self._first_stage.record(self._peer.directory)
         else:
             _started.update(self._locations)
         return self._peer
 
-    def peer(self, stage: str = "") -> Peer:
-        """The peer for a stage with this name, or for another call."""
+    def _has_cell_failed(self) -> bool:
+        return self._is_lazy and last_error() is not self._earlier_error
+
+    def _is_idle(self) -> bool:
+        return self.is_open() and all(it.is_closed for it in self._streams)
+
+    @staticmethod
+    def _vacate(directory: Path) -> None:
+        """After a failure, the user may run the cell that opens the job again. The new job then takes its work."""
+        for session in list(_sessions):
+            is_there = session._peer and Path(session._peer.directory) == directory and session._is_idle()
+            if is_there and session._kept and (session._incomplete or session._has_cell_failed()):
+                kept, session._kept = session._kept, None
+                session.close(has_succeeded=False)
+                kept.release()
+
+    def peer(self, stage: str = "", input_keys: Iterable[str] = ()) -> Peer:
+        """The peer for a stage with this name and these inputs, or for another call."""
         with self._mutex:
             if self._peer is None:
                 if self._is_closed:
                     raise JobError("the job has ended in this process; make all calls inside its `with` block")
-                self._first_stage = stage
+                self._first_stage = FirstStage(stage, input_keys)
+                self._first_stage.choose_job(self._vacate)
                 return self._start()
             # Only a new run reuses results, so the repetition of an interrupted cell begins one.
             is_repeated = self._is_lazy and self._peer.is_alone and stage in self._incomplete
-            if is_repeated and not self._peer.is_closing() and all(it.is_closed for it in self._streams):
+            if is_repeated and self._is_idle():
                 self._peer.close()
                 if self._kept:
                     self._kept.release()
@@ -106,4 +132,4 @@ class Session:
             atexit.unregister(self._close_at_exit)
 
     def _close_at_exit(self) -> None:
-        self.close(not has_crashed() and not (self._peer and self._peer.signals.received))
+        self.close(not (has_crashed() or self._has_cell_failed() or (self._peer and self._peer.signals.received)))

@@ -22,7 +22,7 @@ from joblib.parallel import ParallelBackendBase, SequentialBackend
 from ._definitions import global_generator_name, is_top_level
 from ._errors import TaskFailed
 from ._failures import with_type_of
-from ._job import Job, Results
+from ._job import Job, Results, _name_of
 from ._keys import cell_contents, public_name
 from ._options import StageOptions
 
@@ -66,11 +66,15 @@ def _run(flat: tuple[Any, ...]) -> object:
         return function(*arguments, **keywords)
 
 
+def _unwrap(function: Callable[..., object]) -> Callable[..., object]:
+    """The wrapper of scikit-learn also has the warning filters."""
+    is_wrapper = type(function).__module__ == "sklearn.utils.parallel"
+    return getattr(function, "function", function) if is_wrapper else function
+
+
 def _key(flat: tuple[Any, ...], ignored: tuple[str, ...] = _SKLEARN_INTERNALS) -> object:
     function, arguments, keywords = _unflatten(flat)
-    if type(function).__module__ == "sklearn.utils.parallel":
-        # This wrapper also has the warning filters.
-        function = getattr(function, "function", function)
+    function = _unwrap(function)
     is_sklearn = (getattr(function, "__module__", None) or "").startswith("sklearn.")
     relevant = {name: value for name, value in keywords.items() if not (is_sklearn and name in ignored)}
     if isinstance(function, types.FunctionType) and is_top_level(function):
@@ -104,7 +108,8 @@ class _ParallelCall:
 
     def _start(self, job: Job, running: "_RunningCalls") -> Results[object]:
         """Stages that overlap need different names, as when a loop over one generator calls `Parallel` again."""
-        first = self.options.get("name") or _run.__name__
+        default = _run.__name__ if job._session.is_positional else _name_of(_unwrap(self.calls[0][0]))
+        first = self.options.get("name") or default
         names = itertools.chain([first], (f"{first} {number}" for number in itertools.count(2)))
         running[self] = name = next(name for name in names if name not in running.values())
         options: StageOptions = {**self.options, "name": name}
@@ -154,7 +159,7 @@ class _Batch:
 
 
 class Backend(ParallelBackendBase):  # type: ignore[misc]
-    """Runs each call of `joblib.Parallel` as one stage, with these options.
+    """Runs each call of `joblib.Parallel` as one stage, with these options. By default, it is named after its function.
 
     A failure is a `TaskFailed` that also has the type of the original exception. `timeout` limits each attempt.
 
@@ -171,7 +176,9 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         super().__init__(nesting_level=0)
         self._job = job
         ignored = _SKLEARN_INTERNALS + (() if job._session.is_positional else _SKLEARN_MESSAGES)
-        self._options: StageOptions = {"name": "joblib", "key": functools.partial(_key, ignored=ignored), **options}
+        self._options: StageOptions = {"key": functools.partial(_key, ignored=ignored), **options}
+        if job._session.is_positional:
+            self._options.setdefault("name", "joblib")
         self._states: weakref.WeakKeyDictionary[object, _ParallelState] = weakref.WeakKeyDictionary()
         self._running = _RunningCalls()
 

@@ -373,7 +373,7 @@ def test_an_edited_grid_reuses_its_fits(site: Site) -> None:
         sys.exit(3)
         """
     site.run(script.format([1, 2])).exits(3)
-    site.run(script.format([3, 2, 1])).exits(3, "joblib: 4 reused, 2 new")
+    site.run(script.format([3, 2, 1])).exits(3, "_fit_and_score: 4 reused, 2 new")
 
 
 @pytest.mark.parametrize(
