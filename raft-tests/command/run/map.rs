@@ -339,7 +339,7 @@ fn output_that_cannot_be_delivered_as_requested_is_an_error_and_loses_nothing() 
         closed.status.code() == Some(1) && crate::text(&closed.stderr).contains("has exited"),
         "{closed:?}"
     );
-    assert_eq!(desk.kept_jobs().len(), 2);
+    assert_eq!(desk.kept_jobs().len(), 3);
     desk.standin("jobs delete --unfinished --older-than 0s --dir .local/state/standin").exits_with(0);
     assert!(desk.kept_jobs().is_empty());
     desk.assert_tidy();

@@ -75,7 +75,7 @@ fn needs_sshd_map_survives_the_followed_host_and_its_launcher_and_repeats_only_a
     first.exits(130, &["detached"]);
     wait_until("no host is followed", || lab.processes("map-records").is_empty());
     lab.map("--each x=other", &["true"]).exits(1, &["uses port ", "--stop --name map-"]);
-    lab.map(&options.replace("bad", "good"), &command).exits(1, &["with other arguments", "use --resume"]);
+    lab.map(&options.replace("bad", "good"), &command).exits(1, &["the list has changed", "use --resume"]);
     let output = lab.map(&format!("{options} --timeout 1h"), &command).exits(1, &["use --resume"]);
     assert!(!output.contains("--roll"));
 
@@ -242,6 +242,20 @@ fn needs_sshd_a_finished_map_that_has_lost_a_host_delivers_no_outdated_result() 
         assert_eq!(second.stdout(), expected);
         second.expect("/a has changed", 1);
     }
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_map_is_kept_after_failed_rows_and_colliding_names_until_its_list_is_correct() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = r#"echo "$1" >>"$GATES/runs"; [ "$1" != "${1%-*}" ] && echo "$1" >"$TASK_OUT/${1%-*}""#;
+    let run = |inputs| lab.map(&format!("--attempts 1 --each x={inputs} --output o"), &["--shell", script]);
+    run("a-1,b-2,x,y").exits_with(70);
+    lab.desk.take_runs();
+    run("a-1,b-2,c-3,a-4").exits(1, &["because some files have the same name"]);
+    assert_eq!(lab.desk.take_runs(), "a-4 c-3");
+    run("a-1,b-2,c-3,d-4").exits_with(0);
+    assert_eq!([lab.desk.take_runs(), lab.desk.read("o/a")], ["d-4", "a-1\n"]);
 }
 
 #[test]

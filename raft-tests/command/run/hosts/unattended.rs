@@ -203,6 +203,16 @@ fn needs_sshd_a_job_runs_without_a_dead_host_and_beside_another_job() {
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_port_of_another_program_is_refused_before_the_setup() {
+    let lab = Lab::new();
+    let _taken = std::net::UdpSocket::bind(("127.0.0.12", lab.port + 1)).unwrap();
+    let run = lab.start(&["--setup", "touch ~/set-up"]);
+    run.exits(1, &["nothing was started: another program uses UDP port", "on b; use --port "]);
+    assert!(!(0..3).any(|at| [".standin", "set-up"].iter().any(|name| lab.home(at).join(name).exists())));
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_one_command_rescues_a_job_from_its_only_surviving_host() {
     let lab = Lab::new();
     lab.desk.prepend_to_program("[ ! -e \"$TEST_GATES/broken\" ] || exit 2");

@@ -45,6 +45,38 @@ impl Desk {
 }
 
 #[test]
+fn a_list_may_lack_any_number_of_failed_inputs() {
+    let desk = Desk::with_files("a b c d e");
+    desk.map_files("a b x y z", "").exits_with(70);
+    desk.take_runs();
+    assert_eq!(desk.map_files("a b c d e", "").prints(0, &["2 reused"]), "abcde");
+    assert_eq!((desk.take_runs().as_str(), desk.kept_jobs().len()), ("c d e", 0));
+}
+
+#[test]
+fn the_advice_of_a_new_job_leads_to_the_results_of_the_kept_one() {
+    let desk = Desk::with_files("a b c d");
+    desk.map_files("a b c x", "").exits_with(70);
+    let output = desk.map_files("a d y", "").exits(70, &["this is a new job"]);
+    let delete = output.split_once("run `standin ").unwrap().1.split_once('`').unwrap().0;
+    desk.standin(delete).exits_with(0);
+    desk.take_runs();
+    desk.map_files("a d y", "--resume").exits(70, &["1 reused"]);
+    assert_eq!(desk.take_runs(), "d y");
+}
+
+#[test]
+fn a_job_whose_files_have_collided_is_kept_for_the_corrected_list() {
+    let desk = Desk::new();
+    let script = r#"echo "$1" >>runs; echo "$1" >"$TASK_OUT/${1%-*}""#;
+    let run = |inputs: &str| desk.map_shell(&format!("--each x={inputs} --output o"), script);
+    run("a-1,b-2,a-3").exits(1, &["a name that another task has used", "the results are kept"]);
+    desk.take_runs();
+    run("a-1,b-2,c-3").exits_with(0);
+    assert_eq!([desk.take_runs(), desk.read("o/a"), desk.read("o/c")], ["c-3", "a-1\n", "c-3\n"]);
+}
+
+#[test]
 fn only_corrected_inputs_and_changed_files_run_and_a_dry_run_lists_them() {
     let desk = Desk::with_files("a b c d e");
     desk.map_files("a b typo c d", "").exits(70, &["even if you correct the list"]);

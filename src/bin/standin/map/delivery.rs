@@ -471,8 +471,9 @@ impl Delivery {
         }
     }
 
-    /// Lets `standin tasks` find the log of the job in this directory.
-    pub fn link_log(&self, job_dir: &Path) {
+    /// Notes the failed tasks in the job's directory, and lets `standin tasks` find the log there.
+    pub fn record_end(&self, job_dir: &Path) {
+        super::related::record_failures(&self.plan, job_dir, &self.failed);
         if let LogState::Open(log) = &self.log {
             let link = job_dir.join(WORK_DIR).join(run_log::LINK);
             drop(std::fs::remove_file(&link));
@@ -480,11 +481,12 @@ impl Delivery {
         }
     }
 
-    /// Fails if files are not where the user expects them. They count as delivered, because no later run does better.
+    /// Fails if files are not where the user expects them. The job is then kept for a corrected list.
     pub fn check_names(&self) -> Result<(), String> {
         let Some(files) = self.files.as_ref().filter(|_| self.duplicates > 0) else { return Ok(()) };
         Err(format!(
-            "{} a name that another task has used; see {}. To make the names unique, include {{index}} in them",
+            "{} a name that another task has used; see {}. To make the names unique, correct the list, or include \
+             {{index}} in them, which starts a new job",
             count(self.duplicates, "file has", "files have"),
             files.path.join(DUPLICATES).display()
         ))

@@ -90,7 +90,8 @@ fn prepare(
 ) -> Result<OwnJob, String> {
     match locate(plan, launch, resumes)? {
         (_, None) if resumes => Err(
-            "no job of this command and working directory is kept; to start one, omit --resume and --redo"
+            "no job of this command and working directory is kept that has these options, these columns and one of \
+             these inputs; to start one, omit --resume and --redo"
                 .into(),
         ),
         (dir, None) => {
@@ -243,7 +244,7 @@ pub fn run(
             delivery.refuse_repeated_output(&work_dir)?;
         }
         let outcome = process.run(OutcomeSink::User(&mut delivery)).await;
-        delivery.link_log(process.data_dir());
+        delivery.record_end(process.data_dir());
         advice = delivery.advice(process.data_dir().as_ref());
         names = delivery.check_names();
         outcome
@@ -262,7 +263,8 @@ pub fn run(
     {
         console.summarize(RunSummary { outcome, lost: vec![], advice }, reason);
     }
-    if let Some(job) = own_job.as_ref().filter(|job| status != 0 && is_store(&job.dir)) {
+    let has_succeeded = status == 0 && names.is_ok();
+    if let Some(job) = own_job.as_ref().filter(|job| !has_succeeded && is_store(&job.dir)) {
         let dir = job.dir.display();
         let change = match redo {
             Some(_) => " without --redo",
@@ -277,6 +279,6 @@ pub fn run(
     runtime.block_on(console.flush_briefly());
     // This stops the peer.
     drop(runtime);
-    own_job.filter(|job| status == 0 || !is_store(&job.dir)).map_or(Ok(()), OwnJob::delete)?;
+    own_job.filter(|job| has_succeeded || !is_store(&job.dir)).map_or(Ok(()), OwnJob::delete)?;
     if status == 0 { names.map(|()| 0) } else { Ok(status) }
 }

@@ -2,7 +2,7 @@
 //!
 //! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
 //! sample of that list. A success deletes the results of the values that a new list lacks, so without `--resume`, that
-//! list continues the job only if it lacks one value, or at most a tenth.
+//! list continues the job only if it lacks one value, at most a tenth, or only those whose tasks have failed.
 //!
 //! With `--resume`, one common value is enough. The sample, in `list.json`, is the 256 lowest hashes of the tasks'
 //! values. A continued local job is renamed, and one on hosts keeps its name. A job of release 0.1.2 has no such file,
@@ -15,7 +15,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::identity::values_text;
-use super::local::place_hash;
+use super::local::{job_name, place_hash};
 use super::plan::CommandPlan;
 use super::{COMMAND_LINE, WORK_DIR};
 use crate::jobs::directory::{JobDirectory, LocalState, REMOTE_PREFIX, read_json, subdirectories};
@@ -37,13 +37,24 @@ struct ListRecord {
     digest: String,
     /// The lowest hashes of the tasks' values.
     sample: BTreeSet<u64>,
+    /// Those of the sample whose tasks have failed in the last run that has ended.
+    #[serde(default)]
+    failed: BTreeSet<u64>,
+}
+
+fn hash_of_task(plan: &CommandPlan, index: u32) -> u64 {
+    let hash = blake3::hash(values_text(plan, index).as_bytes());
+    u64::from_le_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
 }
 
 fn hashes(plan: &CommandPlan) -> impl Iterator<Item = u64> {
-    (0..plan.count()).map(|index| {
-        let hash = blake3::hash(values_text(plan, index).as_bytes());
-        u64::from_le_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
-    })
+    (0..plan.count()).map(|index| hash_of_task(plan, index))
+}
+
+impl ListRecord {
+    fn write(&self, dir: &Path) {
+        drop(write_atomically(dir, LIST_FILE, &serde_json::to_vec(self).unwrap_or_default()));
+    }
 }
 
 /// No result depends on the records, so errors are ignored.
@@ -59,8 +70,18 @@ pub fn record(plan: &CommandPlan, job_dir: &Path, is_new: bool) {
             }
         }
         let command = place_hash(&plan.command_digest).unwrap_or_default();
-        let record = serde_json::to_vec(&ListRecord { command, digest: plan.digest.clone(), sample });
-        drop(write_atomically(&dir, LIST_FILE, &record.unwrap_or_default()));
+        ListRecord { command, digest: plan.digest.clone(), sample, failed: BTreeSet::new() }.write(&dir);
+    }
+}
+
+/// A corrected list may lack any number of these tasks, because they have no results to lose.
+pub fn record_failures(plan: &CommandPlan, job_dir: &Path, failed: &BTreeSet<u32>) {
+    let dir = job_dir.join(WORK_DIR);
+    let Some(record) = read_json::<ListRecord>(&dir.join(LIST_FILE)) else { return };
+    let hashes = failed.iter().map(|index| hash_of_task(plan, *index));
+    let failed = hashes.filter(|hash| record.sample.contains(hash)).collect();
+    if record.digest == plan.digest && record.failed != failed {
+        ListRecord { failed, ..record }.write(&dir);
     }
 }
 
@@ -81,9 +102,10 @@ fn closest(plan: &CommandPlan, jobs: Vec<(JobDirectory, ListRecord)>, resumes: b
         return None;
     }
     let listed = HashSet::<u64>::from_iter(hashes(plan).filter(|hash| wanted.contains(hash)));
-    let candidates = jobs.into_iter().filter_map(|(job, ListRecord { sample, .. })| {
+    let candidates = jobs.into_iter().filter_map(|(job, ListRecord { sample, failed, .. })| {
         let common = sample.iter().filter(|hash| listed.contains(hash)).count();
-        let is_close = sample.len() - common <= (sample.len() / 10).max(1);
+        let keeps_results = sample.difference(&failed).all(|hash| listed.contains(hash));
+        let is_close = keeps_results || sample.len() - common <= (sample.len() / 10).max(1);
         (common > 0 && (resumes || is_close))
             .then(|| ((100 * common / sample.len(), job.usage().changed), job))
     });
@@ -143,16 +165,25 @@ pub fn notice(plan: &CommandPlan, parent: &Path, launch: &LaunchArguments) -> Op
             quoted(dir.as_ref())
         ));
     }
-    let resumable = match launch.has_hosts() {
-        true => job_on_hosts(plan, launch, "", true).is_some(),
-        false => edited_job(plan, parent, true).is_some(),
+    // This run creates a job for its own list, which a plain `--resume` would select.
+    let steps = match launch.has_hosts() {
+        true => job_on_hosts(plan, launch, "", true)
+            .map(|job| format!("run this command with --stop, and then with --resume --name {}", job.name)),
+        false => edited_job(plan, parent, true).and(job_name(plan).ok()).map(|own| {
+            let own = quoted(parent.join(own).as_ref());
+            format!("run `standin jobs delete --unfinished {own}`, and then add --resume to this command")
+        }),
     };
-    let advice = ". To continue that job with this list, stop, and add --resume; its success then deletes the results \
-                  of the other inputs";
+    let advice = steps.map(|steps| {
+        format!(
+            ". To continue that job with this list, press Ctrl-C, {steps}; its success then deletes the results of the \
+             other inputs"
+        )
+    });
     Some(format!(
         "this is a new job, which runs all its tasks. A job of this command with other inputs or options is kept, but \
          its results are not reused; see `standin tasks --job {}`{}",
         quoted(other?.as_ref()),
-        if resumable { advice } else { "" }
+        advice.unwrap_or_default()
     ))
 }

@@ -73,8 +73,17 @@ pub struct HostSurvey {
     pub has_data: bool,
     /// The names and the client addresses of the host's other running jobs.
     pub neighbours: Vec<(String, SocketAddr)>,
+    /// The UDP sockets of all users.
+    sockets: Vec<SocketAddr>,
     /// If the host has no job: the idle jobs with data beside its directory, by their host names.
     siblings: Vec<(String, RunManifest)>,
+}
+
+/// Reads an address from `/proc/net/udp`. Of the IPv6 addresses, only the wildcard counts, which also covers IPv4.
+fn parse_socket(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
+    let bits = u32::from_str_radix(address, 16).ok().filter(|bits| *bits == 0 || address.len() == 8)?;
+    Some(SocketAddr::from((bits.to_le_bytes(), u16::from_str_radix(port, 16).ok()?)))
 }
 
 impl HostSurvey {
@@ -113,6 +122,7 @@ impl HostSurvey {
                 "work" => this.has_working_directory = true,
                 "data" => this.has_data = true,
                 "neighbour" => this.neighbours.extend(rest.parse().map(|clients| (first.into(), clients))),
+                "sockets" => this.sockets = value.split(' ').filter_map(parse_socket).collect(),
                 "sibling" => this.siblings.extend(RunManifest::parse(rest).map(|job| (first.into(), job))),
                 _ => {}
             }
@@ -122,6 +132,17 @@ impl HostSurvey {
             this.add_mark(&format!("{}={}", job.id, cluster.run.at(RunPhase::Known)));
         }
         this
+    }
+
+    /// Whether the job's process could not bind this port and the next one. Its own sockets are no obstacle.
+    pub fn lacks_ports(&self, port: u16) -> bool {
+        // A process listens on all addresses, except on loopback.
+        let own = self.address.filter(IpAddr::is_loopback);
+        let is_obstacle = |socket: &SocketAddr| {
+            socket.port().wrapping_sub(port) <= 1
+                && (socket.ip().is_unspecified() || own.is_none_or(|it| it == socket.ip()))
+        };
+        !self.is_running && self.sockets.iter().any(is_obstacle)
     }
 
     fn add_mark(&mut self, entry: &str) {

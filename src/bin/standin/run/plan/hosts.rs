@@ -360,6 +360,11 @@ fn continue_job(
     let continues = wanted.intent == RunIntent::Continue && !job.is_running() && (is_outdated || !has_result);
     if !(has_arguments || wanted.accepts_other_arguments() || (continues && wanted.ignores_arguments)) {
         let (label, name) = (job.label(), job.latest.describe());
+        if wanted.intent == RunIntent::Continue && wanted.ignores_arguments {
+            let why =
+                format!("the list has changed, and continuing restarts the running tasks of the job {name}");
+            return refuse(&why, &[Resume, job.attach_remedy()]);
+        }
         let why = format!(
             "{label} holds a job with this name, but with other arguments or variables: the job {name}"
         );

@@ -22,6 +22,7 @@ use crate::run::program::JobProgram;
 use crate::run::ssh::{HostScript, SshClient, SshError, SshSettings};
 use crate::run::supervisor::RunEnd;
 use crate::run::survey::HostSurvey;
+use crate::screen::plain;
 
 impl Fleet {
     /// Selects the job whose id starts with `prefix`, whatever its name is. Returns its whole id.
@@ -52,7 +53,8 @@ impl Fleet {
         let unanswered = format!("no reachable host holds the job {prefix}, and these hosts do not answer");
         self.expect_all(&unanswered, results.iter().map(|(slot, result)| (*slot, result)))?;
         Err(format!(
-            "no listed host holds the job {prefix}. Check its id and the hosts file, and pass any --dir of its command"
+            "no listed host holds the job {prefix}. Check its id and the hosts file, use the login of its \
+             owner, and pass any --dir of its command"
         ))
     }
 
@@ -96,12 +98,16 @@ impl Fleet {
         }
         let mut is_outdated = false;
         if manifest.is_map && role == RunRole::Watcher {
-            let text =
-                "only its owner's --attach or its own `standin map` command delivers the results of this job";
+            let name = Path::new(&self.ssh.settings.base).file_name().unwrap_or_default().to_string_lossy();
+            let text = format!(
+                "only its owner's --attach, or its own `standin map` command with --name {}, delivers the results of \
+                 this job",
+                plain(&name)
+            );
             if output.is_some() {
                 return Err(format!("{text}; omit --output to watch its progress"));
             }
-            self.console.notify(text);
+            self.console.notify(&text);
         } else if let Some(change) = self.find_changed_input(&plan, &surveys).await {
             is_outdated = true;
             self.console.notify(&format!(

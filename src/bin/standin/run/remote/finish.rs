@@ -55,11 +55,13 @@ impl RunFinish<'_> {
         let id = short_id(&launcher.followed.id);
         let has_failures = self.end == RunEnd::Failed || self.supervisor.has_failed_tasks();
         let mut advice = has_failures.then(|| format!("to see the tasks: standin tasks --job {id}"));
+        let mut flaw = delivery.is_outdated.then_some("an input has changed");
         let collected = match delivery.map {
             Some(map) => {
                 let collected =
                     launcher.collect_records(map, &self.end, self.entry.as_ref().map(OpenEntry::dir)).await;
                 advice = map.advice(id.as_ref());
+                flaw = flaw.or(map.check_names().is_err().then_some("some files have the same name"));
                 collected
             }
             None if self.supervisor.has_missed_output() && self.end.has_output() => {
@@ -86,21 +88,21 @@ impl RunFinish<'_> {
         };
         let delivered = collected.and(printed).and(fetched);
         console.summarize(self.supervisor.summary(&self.end, advice), None);
-        self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true), delivery.is_outdated)
-            .await;
+        self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true), flaw).await;
         delivered.map(|_| self.end)
     }
 
-    /// `has_all_files` says that every host has delivered its output files.
-    async fn clean_up(&mut self, is_delivered: bool, has_all_files: bool, is_outdated: bool) {
+    /// `has_all_files` says that every host has delivered its output files. A `flaw` of the output keeps the job
+    /// open for a correction.
+    async fn clean_up(&mut self, is_delivered: bool, has_all_files: bool, flaw: Option<&str>) {
         let (launcher, console) = (self.launcher, &self.launcher.fleet.console);
         let reason_to_keep = self.supervisor.reason_to_keep(has_all_files);
-        let reason_to_keep = reason_to_keep.or_else(|| is_outdated.then(|| "an input has changed".into()));
+        let reason_to_keep = reason_to_keep.or_else(|| flaw.map(Into::into));
         let cleanup = match launcher.followed.cleanup(&self.end, is_delivered, reason_to_keep.is_none()) {
             RunCleanup::Keep(_) if launcher.start == RunStart::NewJob && !launcher.may_have_data().await => {
                 RunCleanup::Delete
             }
-            RunCleanup::Keep(RunPhase::Delivered) if is_outdated => RunCleanup::Keep(RunPhase::Reported),
+            RunCleanup::Keep(RunPhase::Delivered) if flaw.is_some() => RunCleanup::Keep(RunPhase::Reported),
             cleanup => cleanup,
         };
         let phase = match cleanup {

@@ -140,7 +140,7 @@ impl HostLauncher {
         }
         failures.into_iter().for_each(|index| delivery.note_failure(index));
         delivery.finish().await?;
-        entry.inspect(|dir| delivery.link_log(dir));
+        entry.inspect(|dir| delivery.record_end(dir));
         Ok(())
     }
 

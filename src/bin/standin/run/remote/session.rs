@@ -27,8 +27,8 @@ use crate::run::roll_plan::ProgramNumbers;
 use crate::run::route::HostAccess;
 use crate::run::ssh::{HostScript, SshError};
 use crate::run::supervisor::{JobSupervisor, RunEnd};
-use crate::run::survey::{awaits_other_contacts, check_addresses, hosts_of_job};
-use crate::run::{MapLaunch, RunOrder, job_token, new_token};
+use crate::run::survey::{HostSurvey, awaits_other_contacts, check_addresses, hosts_of_job};
+use crate::run::{DEFAULT_PORT, MapLaunch, RunOrder, job_token, new_token};
 use crate::screen::count;
 
 pub(super) const RESUMED: &str =
@@ -70,23 +70,34 @@ impl Fleet {
     }
 
     /// Refuses hosts that cannot run the program, before anything is sent or stopped.
-    fn check_hosts(&self, surveys: &Surveys, program: &JobProgram) -> Result<(), String> {
+    fn check_hosts(&self, surveys: &Surveys, program: &JobProgram, is_new: bool) -> Result<(), String> {
         let port = program.port;
+        let neighbour = |survey: &HostSurvey, port: u16| {
+            survey.neighbours.iter().find(|(_, clients)| clients.port().abs_diff(port + 1) <= 1).cloned()
+        };
+        let is_taken =
+            |survey: &HostSurvey, port| neighbour(survey, port).is_some() || survey.lacks_ports(port);
         for (host, survey) in self.hosts.iter().zip(surveys) {
             let Ok(survey) = survey else { continue };
-            program.check_platform(&survey.platform).map_err(|why| format!("{}: {why}", host.label()))?;
-            let mut neighbours = survey.neighbours.iter();
-            if let Some((name, clients)) =
-                neighbours.find(|(_, clients)| clients.port().abs_diff(port + 1) <= 1)
-            {
-                let (first, free) = (clients.port().saturating_sub(1), clients.port().saturating_add(1));
-                return Err(format!(
-                    "the job {name} uses port {first} and the next one on {}\n  - to run both, use --port {free}\n  - \
-                     to stop it and keep its results, run `standin map --hosts FILE --stop --name {name}`, with your \
-                     options for ssh and --dir",
-                    host.label()
-                ));
+            let label = host.label();
+            program.check_platform(&survey.platform).map_err(|why| format!("{label}: {why}"))?;
+            if !is_taken(survey, port) {
+                continue;
             }
+            let free = (port..u16::MAX).find(|port| !surveys.iter().flatten().any(|it| is_taken(it, *port)));
+            let options =
+                format!("{}--port {}", if is_new { "" } else { "--resume " }, free.unwrap_or(DEFAULT_PORT));
+            return Err(match neighbour(survey, port) {
+                Some((name, clients)) => format!(
+                    "the job {name} uses port {} and the next one on {label}\n  - to run both, use {options}\n  - to \
+                     stop it and keep its results, run `standin map --hosts FILE --stop --name {name}`, with your \
+                     options for ssh and --dir",
+                    clients.port().saturating_sub(1)
+                ),
+                None => {
+                    format!("another program uses UDP port {port} or the next one on {label}; use {options}")
+                }
+            });
         }
         Ok(())
     }
@@ -170,7 +181,7 @@ impl Fleet {
             (plan, identity) = self.plan(&surveys, &mut program, &wanted).map_err(unchanged)?;
         }
         if matches!(plan.start, RunStart::NewJob | RunStart::Continue | RunStart::Resume) {
-            self.check_hosts(&surveys, &program).map_err(unchanged)?;
+            self.check_hosts(&surveys, &program, plan.start == RunStart::NewJob).map_err(unchanged)?;
         }
         let token = job_token(
             order.token_file,

@@ -130,6 +130,8 @@ inspect() {
     reply machine "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)" "$dir"
     reply platform "$(uname -sm)"
     neighbours 2>/dev/null | head -n 16
+    reply sockets "$(sed -n 's/^ *[0-9]*: \([0-9A-F:]*\) .*/\1/p' /proc/net/udp /proc/net/udp6 2>/dev/null |
+        head -n 256 | tr '\n' ' ')"
     id=$(content job | cut -d ' ' -f 1)
     reply marks "$({ content marks && released_marks; [ -z "$id" ] || echo "$id=$(mark)"; } | tr '\n' ' ')"
     # The process is tested first. It records its exit before it counts as ended.
