@@ -166,10 +166,13 @@ class Job:
     With settings or under the launcher, a script has one job, unless it changes `data-dir` and any `savepoints`.
     Without settings, it can have any number. Each runs on this machine, and keeps its finished work in
     `~/.local/state/standin` until the script exits without an uncaught exception or a failed task. The script, its
-    arguments and its directory identify that work. In a notebook, the name of the first stage does, with at least half
-    of its inputs. The work is deleted there when the cell that finishes the job succeeds, or when the kernel exits and
-    no cell has failed since the job was opened. The setting `data-dir` alone selects another place, which is never
+    arguments and its directory identify that work. The setting `data-dir` alone selects another place, which is never
     deleted.
+
+    In a notebook, the cell that starts the first stage identifies the work, with that stage's name and most of its
+    inputs. The work is deleted when the cell that finishes the job succeeds, which also unsets `STANDIN_RESUME` and
+    `STANDIN_REDO`. A job that is still open ends when that cell starts another, or when the kernel exits. It is then
+    kept if a stage is incomplete, or if the kernel's last cell has failed.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its

@@ -68,6 +68,12 @@ class KeptJob:
             else:
                 watch_exit()
 
+    def hand_over(self) -> None:
+        """The peer has stopped, and another job is about to use the directory."""
+        if not self._stages.exists() or self._is_complete():
+            self._delete()
+        self.release()
+
     def release(self) -> None:
         self._lock.close()
 

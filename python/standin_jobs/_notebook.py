@@ -1,7 +1,8 @@
 """Which kept job a notebook or another interactive session continues, and what counts as its failure.
 
-It has no script whose name could identify a job, so the first stage does. A success deletes the job, so a stage with
-the same name but mostly other inputs, such as a trial or another search, must get a job of its own.
+A success deletes the job, so a job must not be shared by different computations. The cell that starts the first stage
+therefore takes the place of a script. Not every frontend identifies its cells, and a trial may use the same cell, so
+the first stage's name and most of its inputs must be equal, too.
 """
 
 import contextlib
@@ -16,6 +17,7 @@ import tempfile
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from . import _process
 
@@ -27,6 +29,7 @@ _SAMPLE_SIZE = 256
 class EarlierJob:
     directory: Path
     key: str
+    cell: str
     #: The lowest hashes of its first stage's inputs.
     sample: list[str]
 
@@ -47,10 +50,22 @@ def _parent() -> Path:
     return Path(tempfile.gettempdir())
 
 
+def _shell() -> Any:
+    return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+
+
+def _cell_id() -> str:
+    """It outlasts edits and kernels. It is empty unless the frontend sends it, as JupyterLab and VS Code do."""
+    try:
+        return str(_shell().displayhook.exec_result.info.cell_id or "")
+    except AttributeError:
+        return ""
+
+
 class FirstStage:
     def __init__(self, name: str, input_keys: Iterable[str]) -> None:
         self._name = f"{_process.notebook_name()}\n{name}"
-        self._directory = os.getcwd()
+        self._directory, self._cell = os.getcwd(), _cell_id()
         self._hashes = {hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()[:16] for key in input_keys}
         self.key = ""
 
@@ -60,37 +75,42 @@ class FirstStage:
             with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
                 record = json.loads(path.read_text())
                 if (record["name"], record["directory"]) == (self._name, self._directory):
-                    jobs.append(EarlierJob(path.parents[1], str(record["key"]), list(map(str, record["sample"]))))
+                    sample = list(map(str, record["sample"]))
+                    jobs.append(EarlierJob(path.parents[1], str(record["key"]), str(record["cell"]), sample))
         return jobs
 
     def choose_job(self, vacate: Callable[[Path], None]) -> None:
         """Sets `key`. `vacate` may close a job of this interpreter that is still open in a directory."""
         jobs = self._earlier_jobs()
         for job in sorted(jobs, key=lambda job: (-len(self._hashes.intersection(job.sample)), job.key)):
-            if len(set(job.sample) - self._hashes) <= max(1, len(job.sample) // 2):
+            missing = len(set(job.sample) - self._hashes)
+            if job.cell == self._cell and (missing <= 1 or missing * 2 < len(job.sample)):
                 vacate(job.directory)
                 if not job.is_in_use():
                     self.key = job.key
                     return
-        if unused := [job.directory.name for job in jobs if not job.is_in_use()]:
-            _process.report(f"standin: this is a new job, because the kept job {unused[0]} has had other inputs")
+        for job in [job for job in jobs if not job.is_in_use()][:1]:
+            _process.report(
+                "standin: this is a new job. A kept one with this first stage belongs to "
+                f"{'other inputs' if job.cell == self._cell else 'another cell'}; if you no longer need it, run: "
+                f"standin jobs delete --unfinished {job.directory.name}"
+            )
         keys = (f"{self._name}\n{number}" for number in itertools.count())
         self.key = next(key for key in keys if all(key != job.key for job in jobs))
 
     def record(self, directory: str) -> None:
         sample = heapq.nsmallest(_SAMPLE_SIZE, self._hashes)
-        record = {"name": self._name, "directory": self._directory, "key": self.key, "sample": sample}
-        Path(directory, _RECORD).write_text(json.dumps(record))
+        record = {"name": self._name, "directory": self._directory, "cell": self._cell, "key": self.key}
+        Path(directory, _RECORD).write_text(json.dumps(record | {"sample": sample}))
 
 
-def last_error() -> object:
-    """The last exception that has ended a cell or a statement at the prompt."""
-    return getattr(sys, "last_value", None)
+def has_last_cell_failed() -> bool:
+    return not getattr(_shell(), "last_execution_succeeded", True)
 
 
 def after_this_cell(then: Callable[[bool], None]) -> None:
     """Passes whether the cell has succeeded. Without IPython there are no cells, so that happens immediately."""
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    shell = _shell()
     if shell is None:
         then(True)
         return

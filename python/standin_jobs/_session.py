@@ -1,6 +1,7 @@
 """The peer of one `Job` or `start`: when it starts, when it starts again, and what becomes of its directory."""
 
 import atexit
+import os
 import threading
 import weakref
 from collections.abc import Iterable
@@ -10,7 +11,7 @@ from . import _process, _task
 from ._ending import has_crashed, watch_script
 from ._errors import REFUSED_STATUS, JobError
 from ._kept import KeptJob
-from ._notebook import FirstStage, last_error
+from ._notebook import FirstStage, has_last_cell_failed
 from ._peer import Peer, ResponseStream
 from ._settings import job_locations
 
@@ -46,7 +47,8 @@ class Session:
         self._peer: Peer | None = None
         self._kept: KeptJob | None = None
         self._first_stage: FirstStage | None = None
-        self._earlier_error = last_error()
+        #: The variables that the user has set to resume this job. In a kernel, they would apply to all later ones.
+        self._resume_variables: list[str] = []
         self._is_closed = False
         #: The stages of the current run that are not complete, by their names, and the requests that are not closed.
         self._incomplete: list[str] = []
@@ -67,25 +69,22 @@ class Session:
             self._kept = KeptJob(self._peer.directory)
             if self._first_stage:
                 self._first_stage.record(self._peer.directory)
+                self._resume_variables = [name for name in ("STANDIN_RESUME", "STANDIN_REDO") if name in os.environ]
         else:
             _started.update(self._locations)
         return self._peer
-
-    def _has_cell_failed(self) -> bool:
-        return self._is_lazy and last_error() is not self._earlier_error
 
     def _is_idle(self) -> bool:
         return self.is_open() and all(it.is_closed for it in self._streams)
 
     @staticmethod
     def _vacate(directory: Path) -> None:
-        """After a failure, the user may run the cell that opens the job again. The new job then takes its work."""
+        """The user has opened a job again, so the earlier one ends. The new one continues it, unless it is complete."""
         for session in list(_sessions):
-            is_there = session._peer and Path(session._peer.directory) == directory and session._is_idle()
-            if is_there and session._kept and (session._incomplete or session._has_cell_failed()):
+            if session._kept and session._peer and Path(session._peer.directory) == directory and session._is_idle():
                 kept, session._kept = session._kept, None
                 session.close(has_succeeded=False)
-                kept.release()
+                kept.hand_over()
 
     def peer(self, stage: str = "", input_keys: Iterable[str] = ()) -> Peer:
         """The peer for a stage with this name and these inputs, or for another call."""
@@ -122,6 +121,8 @@ class Session:
 
     def close(self, has_succeeded: bool) -> None:
         self._is_closed = True
+        while has_succeeded and self._resume_variables:
+            os.environ.pop(self._resume_variables.pop(), None)
         try:
             if self._peer:
                 self._peer.close()
@@ -132,4 +133,4 @@ class Session:
             atexit.unregister(self._close_at_exit)
 
     def _close_at_exit(self) -> None:
-        self.close(not (has_crashed() or self._has_cell_failed() or (self._peer and self._peer.signals.received)))
+        self.close(not (has_crashed() or has_last_cell_failed() or (self._peer and self._peer.signals.received)))

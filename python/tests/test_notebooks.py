@@ -23,11 +23,12 @@ BLOCK = "with standin.Job() as job: " + STAGE
 
 
 def kernel(site: Site, *cells: str) -> Process:
-    """Runs all cells, even after a failure, and prints which have succeeded."""
+    """Runs all cells, even after a failure, and prints which have succeeded. A final comment is a cell's id."""
     process = site.run(f"""
         from IPython.core.interactiveshell import InteractiveShell
         sys.ps1, shell, stdout, sys.stdout = "In: ", InteractiveShell.instance(), sys.stdout, sys.stderr
-        print(*(int(shell.run_cell(cell).success) for cell in {[SETUP, *cells]!r}), sep="", file=stdout)
+        results = [shell.run_cell(cell, cell_id=cell.partition("# ")[2]) for cell in {[SETUP, *cells]!r}]
+        print(*(int(result.success) for result in results), sep="", file=stdout)
     """)
     process.exits(0)
     return process
@@ -66,7 +67,23 @@ def test_a_job_that_is_opened_again_takes_the_work_of_a_failed_one(site: Site) -
     assert (take_runs(site), kept_jobs(site)) == (["0", "1", "2", "3"], [])
 
 
-def test_a_successful_cell_computes_again_even_if_a_redo_is_still_set(site: Site) -> None:
-    cells = [BLOCK.format("[1]"), "%env STANDIN_REDO=load", BLOCK.format("[1]")]
-    assert kernel(site, *cells).out == "1111\n"
-    assert (take_runs(site), kept_jobs(site)) == (["1", "1"], [])
+def test_a_cell_neither_gets_nor_deletes_the_work_of_another_with_the_same_first_stage(site: Site) -> None:
+    cell = "with standin.Job() as job: job.once(os.getpid); " + STAGE + "  # {}"
+    assert kernel(site, cell.format("range(4)", "second")).out == "10\n"
+    site.touch("fixed")
+    again = kernel(site, cell.format("[7]", "first"), cell.format("range(4)", "second"))
+    assert (again.err.count("getpid: 1 reused"), "another cell" in again.err) == (1, True)
+    assert (take_runs(site), kept_jobs(site)) == (["0", "1", "2", "3", "7"], [])
+
+
+def test_complete_work_is_computed_again_although_an_earlier_cell_has_failed(site: Site) -> None:
+    run_all = [OPEN, STAGE.format("[1]"), "open('jobs', 'w').write(str(len(os.listdir('.local/state/standin'))))"]
+    assert kernel(site, *run_all, *run_all, "typo", *run_all).out == "11111110111\n"
+    assert (take_runs(site), (site.root / "jobs").read_text(), kept_jobs(site)) == (["1"] * 3, "1", [])
+
+
+def test_the_variables_for_a_resume_apply_until_a_job_has_succeeded(site: Site) -> None:
+    variables = ["%env STANDIN_REDO=load", "%env STANDIN_RESUME=true"]
+    check = "assert not {'STANDIN_REDO', 'STANDIN_RESUME'} & os.environ.keys()"
+    assert kernel(site, *variables, BLOCK.format("[1]"), check).out == "11111\n"
+    assert (take_runs(site), kept_jobs(site)) == (["1"], [])
