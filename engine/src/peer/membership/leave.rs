@@ -207,7 +207,7 @@ impl Shared {
         let mut all_leave = false;
         if departure != Departure::End {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
-            all_leave = self.savepoint_before_leaving(half()).await;
+            all_leave = self.first_savepoint(half()).await;
         }
         let drains = departure.intent() == Some(Intent::Removal);
         let three_quarters = || end - end.saturating_duration_since(Instant::now()) / 4;

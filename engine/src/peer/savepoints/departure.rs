@@ -28,17 +28,21 @@ const CONCURRENT_QUESTIONS: usize = 16;
 impl Shared {
     /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one. It also waits if
     /// its own requests to the store are failing: the outage may be brief, or may not affect the leader.
-    ///
-    /// Returns early, with true, once all members are leaving. The leader completes that savepoint anyway.
-    pub(crate) async fn savepoint_before_leaving(&self, end: Instant) -> bool {
-        let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) else {
-            return false;
-        };
+    pub(crate) async fn savepoint_before_leaving(&self, end: Instant) {
+        if let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) {
+            self.departure_savepoint(savepoints, self.applied_index() + 1, end).await;
+        }
+    }
+
+    /// The same for a departure that continues with [`Shared::last_savepoint`]. It returns early, with true, once all
+    /// members are leaving. The leader completes this savepoint anyway.
+    pub(crate) async fn first_savepoint(&self, end: Instant) -> bool {
+        let Some(savepoints) = self.savepoints.as_ref() else { return false };
         *lock(&savepoints.departure) = DepartureStage::Saving;
         let all_leave = self.until_stages(|stage| stage != DepartureStage::Staying, |_| {});
         tokio::select! {
             biased;
-            () = self.departure_savepoint(savepoints, self.applied_index() + 1, end) => false,
+            () = self.savepoint_before_leaving(end) => false,
             _ = all_leave, if self.can_take_last_savepoint() => true,
         }
     }
