@@ -1,8 +1,9 @@
 //! Keeps the command of one `standin run` from starting a second job, which would receive the results of the first.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use crate::job::JobError;
@@ -25,18 +26,22 @@ fn program_path(program: Option<&Path>) -> Option<PathBuf> {
     }
 }
 
-/// Records this program if it is the command's first, and returns whether another one was.
-pub(super) fn claim_command(program: Option<&Path>) -> bool {
+/// Records this program unless the command has started another, and returns whether it has.
+pub(super) fn claim_command(dir: &Path, program: Option<&Path>) -> bool {
     let claim = std::env::var_os(FIRST_PROGRAM_VARIABLE).zip(program_path(program));
-    claim.is_some_and(|(file, own)| claim_in(file.as_ref(), &own))
+    claim.is_some_and(|(file, own)| claim_in(dir, file.as_ref(), &own))
 }
 
-fn claim_in(file: &Path, program: &Path) -> bool {
-    let (first, own) = (fs::read(file).unwrap_or_default(), program.as_os_str().as_bytes());
-    if first.is_empty() {
-        drop(private_file().open(file).and_then(|mut file| file.write_all(own)));
+fn claim_in(dir: &Path, file: &Path, program: &Path) -> bool {
+    let first = PathBuf::from(OsString::from_vec(fs::read(file).unwrap_or_default()));
+    // The launcher removes the outcome before a restart, for which a wrapper may use another scratch directory.
+    let is_restart = !dir.join(OUTCOME).exists() && first.file_name() == program.file_name();
+    let is_new = is_restart || first.as_os_str().is_empty();
+    if is_new {
+        let file = private_file().truncate(true).open(file);
+        drop(file.and_then(|mut file| file.write_all(program.as_os_str().as_bytes())));
     }
-    !first.is_empty() && first != own
+    !is_new && first != program
 }
 
 /// Fails if the command has already finished a job in this directory, or has started another program. Otherwise returns
@@ -102,14 +107,13 @@ mod tests {
 
     #[test]
     fn another_program_is_neither_a_retry_nor_a_restart() {
-        // The launcher removes the outcome before it restarts a process.
-        let cases =
-            [("returned", "0"), ("finished", "restarting"), ("failed", "0"), ("running", "0"), ("", "0")];
+        let cases = [("returned", "0"), ("finished", "restarting"), ("failed", "0"), ("running", "0")];
         for (outcome, owner) in cases {
             let dir = tempfile::tempdir().unwrap();
             let is_refused = |program: &str| {
                 let path = program_path(Some(program.as_ref())).unwrap();
-                refuse_second_job(dir.path(), claim_in(&dir.path().join("first"), &path), false).is_err()
+                refuse_second_job(dir.path(), claim_in(dir.path(), &dir.path().join("first"), &path), false)
+                    .is_err()
             };
             assert!(!is_refused("a/job"));
             for (name, text) in [(OUTCOME, outcome), (LOCK, owner)] {
@@ -119,5 +123,14 @@ mod tests {
             let left = if outcome == "failed" { "failed" } else { "repeated" };
             assert_eq!(fs::read_to_string(dir.path().join(OUTCOME)).unwrap().trim(), left);
         }
+    }
+
+    #[test]
+    fn a_restart_may_have_another_directory_but_no_other_file_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_other = |program: &str| claim_in(dir.path(), &dir.path().join("first"), program.as_ref());
+        assert_eq!(["/a/job", "/b/job", "/b/other"].map(is_other), [false, false, true]);
+        fs::write(dir.path().join(OUTCOME), "running").unwrap();
+        assert_eq!(["/a/job", "/b/job"].map(is_other), [true, false]);
     }
 }

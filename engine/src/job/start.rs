@@ -115,7 +115,7 @@ impl Job {
         }
         let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-            let is_other_program = claim_command(described.program.as_deref());
+            let is_other_program = claim_command(dir, described.program.as_deref());
             refuse_second_job(dir, is_other_program, HAS_STARTED.swap(true, Ordering::Relaxed))?
         } else {
             None
