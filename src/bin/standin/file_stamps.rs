@@ -86,6 +86,9 @@ enum StampedState {
         digest: ByteArray<16>,
         /// Whether it changed while the task ran.
         was_rewritten: bool,
+        /// Its content before that, which the copies of other machines still have.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        original: Option<OriginalInput>,
     },
     /// The task has deleted its input, so a later file with this name is another one.
     Deleted,
@@ -97,6 +100,14 @@ enum StampedState {
     Listing(ByteArray<16>),
     /// No file, but another reason to doubt the result of a scope or round.
     FailedTask,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct OriginalInput {
+    size: u64,
+    digest: ByteArray<16>,
+    /// Where the task has rewritten it. If this content returns there, the user has restored it.
+    location: ByteArray<16>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -211,7 +222,13 @@ impl FileStamper {
             return location == location_of(&path);
         };
         let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
+        let is_unedited_copy = |it: OriginalInput| {
+            it.location != location_of(&path)
+                && it.size == version.size
+                && self.digest(&path, version) == Some(it.digest)
+        };
         match stamp.state {
+            StampedState::Input { original: Some(original), .. } if is_unedited_copy(original) => false,
             StampedState::Input { size, modified, digest, .. } => {
                 let has_other_time = version.modified != modified;
                 let has_other_sample = || self.digest(&path, version).is_some_and(|own| own != digest);
@@ -262,7 +279,12 @@ impl FileStamper {
     }
 
     pub fn for_attempt(&self) -> TaskFiles<'_> {
-        TaskFiles { stamper: self, files: BTreeMap::new(), lists_directories: false }
+        TaskFiles {
+            stamper: self,
+            files: BTreeMap::new(),
+            first_digests: BTreeMap::new(),
+            lists_directories: false,
+        }
     }
 
     /// For the function of a scope or loop, which also depends on the names in the directories that it lists.
@@ -291,12 +313,21 @@ pub struct TaskFiles<'a> {
     stamper: &'a FileStamper,
     /// Each with its version at the start of the attempt.
     files: BTreeMap<PathBuf, (FileRole, Option<FileVersion>)>,
+    /// Those of the inputs, in case the task rewrites them.
+    first_digests: BTreeMap<PathBuf, ByteArray<16>>,
     lists_directories: bool,
 }
 
 impl TaskFiles<'_> {
     pub fn add(&mut self, name: &Path, role: FileRole) {
-        let version = || (role, FileVersion::of(&self.stamper.directory.join(name)));
+        let version = || {
+            let path = self.stamper.directory.join(name);
+            let version = FileVersion::of(&path);
+            let digest =
+                version.filter(|_| role == FileRole::Input).and_then(|it| self.stamper.digest(&path, it));
+            self.first_digests.extend(digest.map(|digest| (name.to_owned(), digest)));
+            (role, version)
+        };
         let (known, _) = self.files.entry(name.to_owned()).or_insert_with(version);
         *known = role.min(*known);
     }
@@ -315,6 +346,7 @@ impl TaskFiles<'_> {
     pub fn stamps(&self, has_finished: bool) -> Vec<FileStamp> {
         let stamp = |(name, (role, first)): (&PathBuf, &(FileRole, Option<FileVersion>))| {
             let (path, taken) = (self.stamper.directory.join(name), now());
+            let first_digest = self.first_digests.get(name).copied();
             let name = ByteBuf::from(name.as_os_str().as_bytes());
             if self.lists_directories && (path.is_dir() || (first.is_none() && name.contains(&b'*'))) {
                 // Scripts write logs and results into their working directory.
@@ -339,7 +371,11 @@ impl TaskFiles<'_> {
                 }
                 Some(version @ FileVersion { size, modified, .. }) => {
                     let digest = self.stamper.digest(&path, version)?;
-                    StampedState::Input { size, modified, digest, was_rewritten }
+                    let original =
+                        first.zip(first_digest).filter(|_| was_rewritten).map(|(first, digest)| {
+                            OriginalInput { size: first.size, digest, location: location_of(&path) }
+                        });
+                    StampedState::Input { size, modified, digest, was_rewritten, original }
                 }
             };
             Some(FileStamp { name, role: *role, taken, state })
@@ -394,6 +430,23 @@ mod tests {
         );
         assert!(!has_changed(10, FileRole::Derived, task, edit));
         assert!(has_changed(10, FileRole::Derived, |_| (), edit));
+    }
+
+    #[test]
+    fn the_unedited_copy_of_a_rewritten_input_is_a_change_only_where_the_task_has_run() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let stampers = dirs.each_ref().map(|dir| FileStamper::in_directory(dir.path().into()));
+        let write = |at: usize, text| fs::write(dirs[at].path().join("a"), text).unwrap();
+        write(0, "old");
+        let mut files = stampers[0].for_attempt();
+        files.add("a".as_ref(), FileRole::Input);
+        write(0, "edited");
+        let stored = rmp_serde::to_vec(&files.stamps(true)).unwrap();
+        let stamps: Vec<FileStamp> = rmp_serde::from_slice(&stored).unwrap();
+        for (at, text, has_changed) in [(1, "old", false), (1, "new", true), (0, "old", true)] {
+            write(at, text);
+            assert_eq!(stampers[at].check(&stamps, &String::new).is_err(), has_changed, "{text} at {at}");
+        }
     }
 
     #[test]
