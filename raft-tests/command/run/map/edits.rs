@@ -51,6 +51,10 @@ fn a_list_may_lack_any_number_of_failed_inputs() {
     desk.take_runs();
     assert_eq!(desk.map_files("a b c d e", "").prints(0, &["2 reused"]), "abcde");
     assert_eq!((desk.take_runs().as_str(), desk.kept_jobs().len()), ("c d e", 0));
+    // A correction may also replace one finished input.
+    desk.map_files("a b c x y", "").exits_with(70);
+    desk.map_files("a b d e d", "").exits(0, &["2 reused"]);
+    assert!(desk.kept_jobs().is_empty());
 }
 
 #[test]

@@ -471,9 +471,12 @@ impl Delivery {
         }
     }
 
-    /// Notes the failed tasks in the job's directory, and lets `standin tasks` find the log there.
+    /// Notes the tasks without results in the job's directory, and lets `standin tasks` find the log there.
     pub fn record_end(&self, job_dir: &Path) {
-        super::related::record_failures(&self.plan, job_dir, &self.failed);
+        // A run that has ended before its first result may not have read those of earlier runs.
+        if self.succeeded > 0 {
+            super::related::record_results(&self.plan, job_dir, |index| self.received.contains(index));
+        }
         if let LogState::Open(log) = &self.log {
             let link = job_dir.join(WORK_DIR).join(run_log::LINK);
             drop(std::fs::remove_file(&link));

@@ -2,7 +2,8 @@
 //!
 //! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
 //! sample of that list. A success deletes the results of the values that a new list lacks, so without `--resume`, that
-//! list continues the job only if it lacks one value, at most a tenth, or only those whose tasks have failed.
+//! list continues the job only if it lacks one value, or at most a tenth. Values without results do not count, unless the
+//! list is shorter and also lacks a result: it may then be a trial with a part of the list.
 //!
 //! With `--resume`, one common value is enough. The sample, in `list.json`, is the 256 lowest hashes of the tasks'
 //! values. A continued local job is renamed, and one on hosts keeps its name. A job of release 0.1.2 has no such file,
@@ -37,9 +38,11 @@ struct ListRecord {
     digest: String,
     /// The lowest hashes of the tasks' values.
     sample: BTreeSet<u64>,
-    /// Those of the sample whose tasks have failed in the last run that has ended.
+    /// Those of the sample that had no results when the last run ended.
     #[serde(default)]
-    failed: BTreeSet<u64>,
+    unfinished: BTreeSet<u64>,
+    #[serde(default)]
+    tasks: u32,
 }
 
 fn hash_of_task(plan: &CommandPlan, index: u32) -> u64 {
@@ -70,18 +73,25 @@ pub fn record(plan: &CommandPlan, job_dir: &Path, is_new: bool) {
             }
         }
         let command = place_hash(&plan.command_digest).unwrap_or_default();
-        ListRecord { command, digest: plan.digest.clone(), sample, failed: BTreeSet::new() }.write(&dir);
+        ListRecord {
+            command,
+            digest: plan.digest.clone(),
+            sample,
+            unfinished: BTreeSet::new(),
+            tasks: plan.count(),
+        }
+        .write(&dir);
     }
 }
 
-/// A corrected list may lack any number of these tasks, because they have no results to lose.
-pub fn record_failures(plan: &CommandPlan, job_dir: &Path, failed: &BTreeSet<u32>) {
+/// A corrected list may lack the tasks that have no results to lose.
+pub fn record_results(plan: &CommandPlan, job_dir: &Path, has_result: impl Fn(u32) -> bool) {
     let dir = job_dir.join(WORK_DIR);
     let Some(record) = read_json::<ListRecord>(&dir.join(LIST_FILE)) else { return };
-    let hashes = failed.iter().map(|index| hash_of_task(plan, *index));
-    let failed = hashes.filter(|hash| record.sample.contains(hash)).collect();
-    if record.digest == plan.digest && record.failed != failed {
-        ListRecord { failed, ..record }.write(&dir);
+    let hashes = (0..plan.count()).filter(|index| !has_result(*index)).map(|index| hash_of_task(plan, index));
+    let unfinished = hashes.filter(|hash| record.sample.contains(hash)).collect();
+    if record.digest == plan.digest && record.unfinished != unfinished {
+        ListRecord { unfinished, ..record }.write(&dir);
     }
 }
 
@@ -102,10 +112,11 @@ fn closest(plan: &CommandPlan, jobs: Vec<(JobDirectory, ListRecord)>, resumes: b
         return None;
     }
     let listed = HashSet::<u64>::from_iter(hashes(plan).filter(|hash| wanted.contains(hash)));
-    let candidates = jobs.into_iter().filter_map(|(job, ListRecord { sample, failed, .. })| {
+    let candidates = jobs.into_iter().filter_map(|(job, ListRecord { sample, unfinished, tasks, .. })| {
         let common = sample.iter().filter(|hash| listed.contains(hash)).count();
-        let keeps_results = sample.difference(&failed).all(|hash| listed.contains(hash));
-        let is_close = keeps_results || sample.len() - common <= (sample.len() / 10).max(1);
+        let dropped = sample.difference(&unfinished).filter(|hash| !listed.contains(hash)).count();
+        let missing = if dropped > 0 && plan.count() < tasks { sample.len() - common } else { dropped };
+        let is_close = missing <= (sample.len() / 10).max(1);
         (common > 0 && (resumes || is_close))
             .then(|| ((100 * common / sample.len(), job.usage().changed), job))
     });
