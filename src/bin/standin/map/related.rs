@@ -2,8 +2,8 @@
 //!
 //! A job is named after its whole list, so that one command can run with several lists at a time. It also records a
 //! sample of that list. A success deletes the results of the values that a new list lacks, so without `--resume`, that
-//! list continues the job only if it lacks one value, or at most a tenth. Values without results do not count, unless the
-//! list is shorter and also lacks a result: it may then be a trial with a part of the list.
+//! list continues the job only if it lacks one value, or at most a tenth. Values without results do not count, unless
+//! the list is shorter and also lacks a result: it may then be a trial with a part of the list.
 //!
 //! With `--resume`, one common value is enough. The sample, in `list.json`, is the 256 lowest hashes of the tasks'
 //! values. A continued local job is renamed, and one on hosts keeps its name. A job of release 0.1.2 has no such file,

@@ -362,8 +362,8 @@ fn continue_job(
         let (label, name) = (job.label(), job.latest.describe());
         if wanted.intent == RunIntent::Continue && wanted.ignores_arguments {
             let why = format!(
-                "the list has changed, and continuing restarts the running tasks of the job {name}. Collecting that job \
-                 instead deletes its results, so the new list would repeat them"
+                "the list has changed, and continuing restarts the running tasks of the job {name}. Collecting that \
+                 job instead deletes its results, so the new list would repeat them"
             );
             return refuse(&why, &[Resume, job.attach_remedy()]);
         }
