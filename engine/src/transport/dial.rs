@@ -113,24 +113,10 @@ async fn connect(
         None => at(&e),
     })?;
     let remote = shared.port.decode_hello(&answer, hello).map_err(|e| at(&e));
-    if let (Some(expected), Ok(remote)) = (&key.node_id, &remote)
-        && *expected != remote.node_id
-        && shared.check_name(peer_name(&connection).as_ref(), remote).is_ok()
-    {
-        // This is no intruder: a replacement often has the address of a lost machine.
-        congestion::close(&connection, CLOSE_DONE, b"");
-        return Err(at(&format!("that address now belongs to {}", remote.node_id)));
-    }
-    match remote.and_then(|remote| examine(shared, key, &connection, &remote).map(|()| remote)) {
-        Ok(remote) => {
-            shared.credentials.note_end(&remote.node_id, &connection);
-            Ok(DialedSession::new(connection, remote, shared.port.limits().requests))
-        }
-        Err(error) => {
-            shared.complain_of(&connection, &error.to_string());
-            Err(error)
-        }
-    }
+    let remote = remote.inspect_err(|error| shared.complain_of(&connection, &error.to_string()))?;
+    examine(shared, key, &connection, &remote)?;
+    shared.credentials.note_end(&remote.node_id, &connection);
+    Ok(DialedSession::new(connection, remote, shared.port.limits().requests))
 }
 
 async fn exchange(connection: &quinn::Connection, hello: Vec<u8>) -> Result<bytes::Bytes, String> {
@@ -150,14 +136,23 @@ fn examine(
     connection: &quinn::Connection,
     remote: &Hello,
 ) -> Result<(), RequestError> {
-    let not_sent = |why: String| Err(RequestError::NotSent(format!("{}: {why}", key.addr)));
+    let not_sent = |why: String| RequestError::NotSent(format!("{}: {why}", key.addr));
+    let refuse = |refusal: &Refusal, why: String| {
+        let error = not_sent(why);
+        shared.refuse(connection, refusal);
+        shared.complain_of(connection, &error.to_string());
+        Err(error)
+    };
     if let Err(refusal) = shared.check_name(peer_name(connection).as_ref(), remote) {
-        shared.refuse(connection, &refusal);
-        return not_sent(refusal.to_string());
+        return refuse(&refusal, refusal.to_string());
+    }
+    if key.node_id.as_ref().is_some_and(|expected| *expected != remote.node_id) {
+        // This deserves no warning, because a replacement often has the address of a lost machine.
+        congestion::close(connection, CLOSE_DONE, b"");
+        return Err(not_sent(format!("that address now belongs to {}", remote.node_id)));
     }
     if let Some(by) = shared.newest.retired(&remote.node_id, remote.incarnation) {
-        shared.refuse(connection, &Refusal::Retired { by });
-        return not_sent("a retired process of that node is at that address".into());
+        return refuse(&Refusal::Retired { by }, "a retired process of that node is at that address".into());
     }
     Ok(())
 }
