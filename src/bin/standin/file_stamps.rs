@@ -279,12 +279,7 @@ impl FileStamper {
     }
 
     pub fn for_attempt(&self) -> TaskFiles<'_> {
-        TaskFiles {
-            stamper: self,
-            files: BTreeMap::new(),
-            first_digests: BTreeMap::new(),
-            lists_directories: false,
-        }
+        TaskFiles { stamper: self, files: BTreeMap::new(), lists_directories: false }
     }
 
     /// For the function of a scope or loop, which also depends on the names in the directories that it lists.
@@ -308,35 +303,39 @@ pub enum FileRole {
     Ignored,
 }
 
+struct NamedFile {
+    role: FileRole,
+    /// Its version at the start of the attempt.
+    first: Option<FileVersion>,
+    /// Only an input has one, in case the task rewrites it.
+    first_digest: Option<ByteArray<16>>,
+}
+
 /// The files of one attempt.
 pub struct TaskFiles<'a> {
     stamper: &'a FileStamper,
-    /// Each with its version at the start of the attempt.
-    files: BTreeMap<PathBuf, (FileRole, Option<FileVersion>)>,
-    /// Those of the inputs, in case the task rewrites them.
-    first_digests: BTreeMap<PathBuf, ByteArray<16>>,
+    files: BTreeMap<PathBuf, NamedFile>,
     lists_directories: bool,
 }
 
 impl TaskFiles<'_> {
     pub fn add(&mut self, name: &Path, role: FileRole) {
-        let version = || {
+        let examine = || {
             let path = self.stamper.directory.join(name);
-            let version = FileVersion::of(&path);
-            let digest =
-                version.filter(|_| role == FileRole::Input).and_then(|it| self.stamper.digest(&path, it));
-            self.first_digests.extend(digest.map(|digest| (name.to_owned(), digest)));
-            (role, version)
+            let first = FileVersion::of(&path);
+            let first_digest =
+                first.filter(|_| role == FileRole::Input).and_then(|it| self.stamper.digest(&path, it));
+            NamedFile { role, first, first_digest }
         };
-        let (known, _) = self.files.entry(name.to_owned()).or_insert_with(version);
-        *known = role.min(*known);
+        let known = self.files.entry(name.to_owned()).or_insert_with(examine);
+        known.role = role.min(known.role);
     }
 
     /// For a file that has been read. It may be known already, also under another spelling of its name.
     pub fn add_opened(&mut self, name: &Path) {
         let spellings = [name.to_owned(), self.stamper.directory.join(name), Path::new(".").join(name)];
         match spellings.iter().find(|it| self.files.contains_key(*it)) {
-            Some(known) if self.files[known].0 == FileRole::Ignored => {}
+            Some(known) if self.files[known].role == FileRole::Ignored => {}
             Some(known) => self.add(known, FileRole::Shared),
             None => self.add(name, FileRole::Derived),
         }
@@ -344,9 +343,8 @@ impl TaskFiles<'_> {
 
     /// Progress gets no stamp of a file that the task is writing.
     pub fn stamps(&self, has_finished: bool) -> Vec<FileStamp> {
-        let stamp = |(name, (role, first)): (&PathBuf, &(FileRole, Option<FileVersion>))| {
+        let stamp = |(name, NamedFile { role, first, first_digest }): (&PathBuf, &NamedFile)| {
             let (path, taken) = (self.stamper.directory.join(name), now());
-            let first_digest = self.first_digests.get(name).copied();
             let name = ByteBuf::from(name.as_os_str().as_bytes());
             if self.lists_directories && (path.is_dir() || (first.is_none() && name.contains(&b'*'))) {
                 // Scripts write logs and results into their working directory.
@@ -372,7 +370,7 @@ impl TaskFiles<'_> {
                 Some(version @ FileVersion { size, modified, .. }) => {
                     let digest = self.stamper.digest(&path, version)?;
                     let original =
-                        first.zip(first_digest).filter(|_| was_rewritten).map(|(first, digest)| {
+                        first.zip(*first_digest).filter(|_| was_rewritten).map(|(first, digest)| {
                             OriginalInput { size: first.size, digest, location: location_of(&path) }
                         });
                     StampedState::Input { size, modified, digest, was_rewritten, original }
@@ -380,7 +378,7 @@ impl TaskFiles<'_> {
             };
             Some(FileStamp { name, role: *role, taken, state })
         };
-        self.files.iter().filter(|(_, (role, _))| *role != FileRole::Ignored).filter_map(stamp).collect()
+        self.files.iter().filter(|(_, file)| file.role != FileRole::Ignored).filter_map(stamp).collect()
     }
 }
 
