@@ -134,8 +134,8 @@ impl HostSurvey {
         this
     }
 
-    /// Whether the job's process could not bind this port and the next one. Its own sockets are no obstacle.
-    pub fn lacks_ports(&self, port: u16) -> bool {
+    /// Whether a program other than the job's process uses this port or the next one.
+    pub fn has_ports_in_use(&self, port: u16) -> bool {
         // A process listens on all addresses, except on loopback.
         let own = self.address.filter(IpAddr::is_loopback);
         let is_obstacle = |socket: &SocketAddr| {

@@ -76,7 +76,7 @@ impl Fleet {
             survey.neighbours.iter().find(|(_, clients)| clients.port().abs_diff(port + 1) <= 1).cloned()
         };
         let is_taken =
-            |survey: &HostSurvey, port| neighbour(survey, port).is_some() || survey.lacks_ports(port);
+            |survey: &HostSurvey, port| neighbour(survey, port).is_some() || survey.has_ports_in_use(port);
         for (host, survey) in self.hosts.iter().zip(surveys) {
             let Ok(survey) = survey else { continue };
             let label = host.label();
