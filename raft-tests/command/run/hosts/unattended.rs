@@ -188,6 +188,18 @@ fn needs_sshd_an_error_in_every_process_ends_the_run_and_is_shown_once() {
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_job_is_stopped_by_its_name_without_its_program() {
+    let lab = Lab::new();
+    let run = lab.start(&["--name", "night"]);
+    let processes = pids(&run);
+    lab.desk.standin("run --hosts hosts -F ssh-config --stop").exits(2, &["<PROGRAM>"]);
+    lab.desk.standin("run --hosts hosts -F ssh-config --stop --name night").exits(0, &[]);
+    run.exits(1, &["another command has stopped the job"]);
+    assert!(!processes.into_iter().any(is_alive));
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_job_runs_without_a_dead_host_and_beside_another_job() {
     let lab = Lab::new();
     let dead = crate::job_process::reserved_port();

@@ -137,7 +137,8 @@ pub struct RunArguments {
     #[command(flatten)]
     remote: HostArguments,
     /// The program and its arguments
-    #[arg(required_unless_present = "attach", trailing_var_arg = true, value_name = "PROGRAM")]
+    #[arg(required_unless_present = "attach", required_unless_present_all = ["stop", "name"])]
+    #[arg(trailing_var_arg = true, value_name = "PROGRAM")]
     command: Vec<OsString>,
 }
 
