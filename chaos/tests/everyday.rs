@@ -130,8 +130,9 @@ fn random_programs_with_scopes_have_those_results_too() {
 
 #[test]
 fn departures_keep_the_finished_work() {
-    let seeds = if is_thorough() { "0..40" } else { "5..7" };
-    assert_covers(&["departures", "--seeds", seeds], &["departures after a slow recovery"]);
+    let seeds = if is_thorough() { "0..40" } else { "1..3" };
+    let situations = ["departures after a slow recovery", "departures with time for one savepoint"];
+    assert_covers(&["departures", "--seeds", seeds], &situations);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //!
 //! There are no periodic savepoints, so only the departure can save that work. The store may be down at that time, or
 //! so slow that the previous recovery is still downloading. It always heals well before the departure's deadline.
+//! Or it stays so slow that the departure has time for only one savepoint.
 
 use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
@@ -25,6 +26,8 @@ use crate::trace::Trace;
 const RECOVER_AFTER: Duration = Duration::from_secs(60);
 /// A departure waits for its savepoint for half of this time, which is as long as a failed job waits.
 const LEAVE_WITHIN: Duration = Duration::from_secs(60);
+/// One savepoint of this duration fits into the wait of a departure or of a failed job, but two do not.
+const SLOW_SAVEPOINT: Duration = Duration::from_secs(24);
 /// The store is healthy within this time after the start of a departure.
 const HEALS_WITHIN_MS: u64 = 15_000;
 /// The limit for each step of a run.
@@ -57,6 +60,7 @@ pub async fn play(seed: u64, trace: Trace) -> Checked {
         run.add_stage().await?;
         let ledger = run.create_ledger().await?;
         let entries = run.depart(&ledger).await?;
+        run.store.conditions().state_upload = Duration::ZERO;
         run.store.conditions().download_ms = *run.random.pick(&[0, 1000, 3000]);
         run.replace_machines().await?;
         run.check_ledger(&ledger, &entries).await?;
@@ -175,21 +179,25 @@ impl DepartureRun {
 
     /// Returns the entries that the ledger has confirmed during a departure.
     async fn depart(&mut self, ledger: &ActorRef<Ledger>) -> Checked<BTreeSet<u64>> {
-        let (fails, fault_ms) = (self.random.chance(40), self.random.below(HEALS_WITHIN_MS));
-        let access = match self.random.chance(40) {
+        let (fails, is_slow) = (self.random.chance(40), self.random.chance(30));
+        let fault_ms = if is_slow { 0 } else { self.random.below(HEALS_WITHIN_MS) };
+        let access = match !is_slow && self.random.chance(50) {
             true => *self.random.pick(&[Access::ReadOnly, Access::Refused, Access::Silent]),
             false => Access::Open,
         };
         self.store.conditions().for_all = access;
         let download_ms = self.store.conditions().download_ms;
-        self.record
-            .trace
-            .say(format_args!("fails: {fails}; {access:?} with reads of {download_ms} ms for {fault_ms} ms"));
+        self.record.trace.say(format_args!(
+            "fails: {fails}; slow: {is_slow}; {access:?} with reads of {download_ms} ms for {fault_ms} ms"
+        ));
         self.record.covers(if fails { "jobs that failed" } else { "jobs that left" });
         if access != Access::Open {
             self.record.covers("departures during an outage");
         }
-        if download_ms > 0 {
+        if is_slow {
+            self.store.conditions().state_upload = SLOW_SAVEPOINT;
+            self.record.covers("departures with time for one savepoint");
+        } else if download_ms > 0 {
             self.record.covers("departures after a slow recovery");
         }
         let heal = async {
@@ -207,8 +215,7 @@ impl DepartureRun {
         });
         let append = async {
             let (peer, mut confirmed) = (self.jobs[0].0.peer(), BTreeSet::new());
-            // The peers of a failed job stop without a departure's savepoints.
-            for entry in (0..).take_while(|_| !fails) {
+            for entry in 0.. {
                 let Ok(true) = peer.ask_durable(ledger, Append(entry), DEADLINE).await else { break };
                 confirmed.insert(entry);
                 sleep(POLL).await;

@@ -30,6 +30,8 @@ pub struct Conditions {
     pub is_flaky: bool,
     /// The additional time that each upload of a pack takes at most, and half of it at least.
     pub upload_ms: u64,
+    /// The additional time that the upload of the replicated state takes. Each savepoint has one.
+    pub state_upload: Duration,
     /// The additional time that each read of a shared pack takes.
     pub download_ms: u64,
     pub for_all: Access,
@@ -53,6 +55,9 @@ impl Conditions {
         if writes && is_pack {
             let ms = self.upload_ms / 2 + self.random.below(self.upload_ms / 2 + 1);
             fate.request_delay += Duration::from_millis(ms);
+        }
+        if writes && path.ends_with("/0.0") {
+            fate.request_delay += self.state_upload;
         }
         if !writes && is_pack && path.starts_with("packs/") {
             fate.reply_delay += Duration::from_millis(self.download_ms);
@@ -85,6 +90,7 @@ impl Store {
             random: Prng::new(seed),
             is_flaky: false,
             upload_ms: 0,
+            state_upload: Duration::ZERO,
             download_ms: 0,
             for_all: Access::Open,
             by_machine: BTreeMap::new(),

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
 use crate::Placement;
@@ -64,8 +63,6 @@ pub(super) struct ProcessEnd {
     outcome_waits: Arc<()>,
     /// The job's result, once this process has received it. The cluster cannot be asked again after the departure.
     result: OnceLock<ByteBuf>,
-    /// Set after the wait for a failed job's savepoint, which all callers that learn of the failure share.
-    failure_savepoint: OnceCell<()>,
     is_leaving: AtomicBool,
 }
 

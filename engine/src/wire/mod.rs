@@ -92,7 +92,7 @@ pub(crate) enum Request {
     /// Asks about a peer's newest upload for the savepoint that began at this log index. If that upload has ended, the
     /// peer starts the order. From level 7 on, this replaces [`Request::SavepointPart`].
     Upload { index: u64, order: Option<Box<UploadOrder>> },
-    /// Asks whether the receiver is leaving, too. It is sent from level 8 on.
+    /// Asks whether the receiver is leaving, too. It is sent only to releases that know level 8.
     DepartureStage,
 }
 

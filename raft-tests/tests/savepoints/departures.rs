@@ -6,10 +6,11 @@ use standin::job::{self, Job, JobError, Task};
 use standin::testing::{IdenticalMachines, MemoryLocation, World};
 use standin::{Builder, Peer, Placement};
 use std::io::ErrorKind;
+use std::sync::mpsc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-use crate::site::{COUNTERS, Faults, RECOVER_AFTER, Site};
+use crate::site::{COUNTERS, Faults, RECOVER_AFTER, Site, add_to_all};
 use crate::support::log::Log;
 use crate::support::{Add, AddSlowly, Counter, PATIENCE, on_simulated_ground, until};
 
@@ -106,6 +107,124 @@ fn a_peer_that_leaves_alone_does_not_keep_its_actors_waiting_for_a_second_savepo
         site.peer(0).leave(PATIENCE).await.unwrap();
         assert!(began.elapsed() < one_savepoint + upload / 2, "{:?}, {one_savepoint:?}", began.elapsed());
     });
+}
+
+/// A cluster of three whose counters have changed since its last savepoint, and how long a savepoint takes.
+async fn with_slow_store(seed: u64) -> (Site, Duration) {
+    let site = Site::running(seed, 3, Some(RECOVER_AFTER)).await;
+    site.set_faults(0..3, Faults { upload: Duration::from_secs(10), ..Faults::default() });
+    let began = Instant::now();
+    site.peer(0).savepoint(PATIENCE * 4).await.unwrap();
+    let one_savepoint = began.elapsed();
+    add_to_all(&site.peer(0), 1, 2).await;
+    (site, one_savepoint)
+}
+
+#[test]
+fn peers_with_time_for_one_savepoint_take_it_after_their_final_checkpoints() {
+    for delay_ms in [0, 300, 1000] {
+        on_simulated_ground(async {
+            let (mut site, one_savepoint) = with_slow_store(40).await;
+            let (log, _guard) = Log::begin_at("warn");
+            let leave = async |machine: usize| {
+                sleep(Duration::from_millis(delay_ms * machine as u64)).await;
+                site.peer(machine).leave(one_savepoint * 2).await.unwrap();
+            };
+            let add = async {
+                let (peer, counter) = (site.peer(2), ActorRef::<Counter>::new("0").unwrap());
+                let mut confirmed = 2;
+                while let Ok(sum) = peer.ask_durable(&counter, Add(1), PATIENCE).await {
+                    confirmed = sum;
+                    sleep(Duration::from_millis(50)).await;
+                }
+                (counter, confirmed)
+            };
+            let (_, (counter, confirmed)) = tokio::join!(join_all((0..3).map(leave)), add);
+            assert_eq!(log.take().iter().find(|line| line.contains("without a new savepoint")), None);
+            site.destroy(0..3);
+            site.set_faults(0..3, Faults::default());
+            site.start(0..3).await;
+            assert!(site.formed(0..3).await.ask(&counter, Add(0)).await.unwrap() >= confirmed);
+        });
+    }
+}
+
+#[test]
+fn a_savepoint_that_is_nearly_complete_does_not_give_way_to_the_last_one() {
+    on_simulated_ground(async {
+        let (site, one_savepoint) = with_slow_store(41).await;
+        let (before, end) = (site.savepoints().await, Instant::now() + one_savepoint.mul_f64(1.6));
+        let leave = async |machine: usize| {
+            sleep(one_savepoint.mul_f64(if machine == 0 { 0.0 } else { 0.7 })).await;
+            drop(site.peer(machine).leave(end - Instant::now()).await);
+        };
+        let check = async {
+            sleep(one_savepoint.mul_f64(1.3)).await;
+            assert_ne!(site.savepoints().await[0], before[0]);
+        };
+        tokio::join!(join_all((0..3).map(leave)), check);
+    });
+}
+
+#[test]
+fn a_message_that_outlasts_the_final_checkpoints_is_not_confirmed_behind_the_last_savepoint() {
+    on_simulated_ground(async {
+        let mut site = Site::running(42, 1, Some(RECOVER_AFTER)).await;
+        site.set_faults(0..1, Faults { upload: Duration::from_secs(4), ..Faults::default() });
+        let (peer, counter) = (site.peer(0), ActorRef::<Counter>::new("0").unwrap());
+        let leave = async {
+            sleep(Duration::from_millis(100)).await;
+            peer.leave(Duration::from_secs(60)).await.unwrap();
+        };
+        let (answer, ()) =
+            tokio::join!(peer.ask_durable(&counter, AddSlowly(1, 32_000), PATIENCE * 4), leave);
+        drop(peer);
+        site.destroy(0..1);
+        site.set_faults(0..1, Faults::default());
+        site.start(0..1).await;
+        assert!(site.formed(0..1).await.ask(&counter, Add(0)).await.unwrap() >= answer.unwrap_or(1));
+    });
+}
+
+#[test]
+fn a_missing_last_savepoint_is_printed_if_no_subscriber_records_it() {
+    let (sender, printed) = mpsc::channel();
+    job::filter_messages(move |line| {
+        drop(sender.send(line.to_owned()));
+        line.to_owned()
+    });
+    let read_only = Faults { writes: Some(ErrorKind::ReadOnlyFilesystem), ..Faults::default() };
+    let hanging = Faults { upload: Duration::from_secs(600), ..Faults::default() };
+    for faults in [read_only, hanging] {
+        on_simulated_ground(async {
+            let site = Site::running(43, 3, None).await;
+            let (_log, _guard) = Log::begin_at("off");
+            site.set_faults(0..3, faults);
+            join_all((0..3).map(async |machine| site.peer(machine).leave(PATIENCE).await.unwrap())).await;
+            let lines = std::iter::from_fn(|| printed.recv_timeout(PATIENCE).ok());
+            assert_eq!(lines.filter(|line| line.contains("without a new savepoint")).take(3).count(), 3);
+        });
+    }
+}
+
+#[test]
+fn the_last_peers_name_the_absent_member_for_which_they_wait() {
+    for has_crashed in [true, false] {
+        on_simulated_ground(async {
+            let mut site = Site::running(44, 3, None).await;
+            let absent = site.peer(2).node_id().to_string();
+            if !has_crashed {
+                site.peer(2).leave(PATIENCE).await.unwrap();
+            }
+            site.destroy(2..3);
+            sleep(Duration::from_secs(2)).await;
+            let (log, _guard) = Log::begin_at("warn");
+            join_all((0..2).map(async |machine| site.peer(machine).leave(PATIENCE).await.unwrap())).await;
+            let lines = log.take();
+            let is_notice = |line: &String| line.contains("waiting briefly") && line.contains(&absent);
+            assert!(lines.iter().any(is_notice), "{lines:#?}");
+        });
+    }
 }
 
 /// Saves its input when it has been told to stop and has then worked for that many seconds. Returns what it restores.

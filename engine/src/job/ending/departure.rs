@@ -1,13 +1,13 @@
 //! How a process leaves the job: alone, or together with the others once all of them know the outcome.
 
+#[cfg(feature = "job")]
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::Standing;
-use crate::clock::moment;
 use crate::id::{Incarnation, NodeId};
 use crate::job::ending::{Know, is_long_gone, workers};
 use crate::job::retry::may_retry;
@@ -32,13 +32,6 @@ impl Job {
     pub(in crate::job) async fn leave_together(&self, failure: Option<String>) {
         #[cfg(feature = "job")]
         self.record_end(failure.as_deref()).boxed().await;
-        if failure.is_some() {
-            // The retry may run on other machines.
-            let end = moment(FAILURE_SAVEPOINT_WAIT.max(self.inner.leave_within.unwrap_or_default()));
-            let save = || self.host().savepoint_before_leaving(end).boxed();
-            // The program may have stopped polling the first caller.
-            let _ = timeout_at(end, self.inner.end.failure_savepoint.get_or_init(save)).await;
-        }
         let departure = self.until_all_know(failure).await;
         self.inner.is_ending.store(true, Ordering::Release);
         self.leave(departure).await;
@@ -47,9 +40,9 @@ impl Job {
     /// Waits until all other processes know the outcome, and then until all are about to end.
     async fn until_all_know(&self, failure: Option<String>) -> Departure {
         let (peer, node) = (self.peer(), self.peer().node_id());
-        let (Some(me), Ok(name)) = (crate::job::own_worker(peer), self.ending()) else {
-            return Departure::End;
-        };
+        let savepoint_wait = FAILURE_SAVEPOINT_WAIT.max(self.inner.leave_within.unwrap_or_default());
+        let departure = if failure.is_some() { Departure::Failure(savepoint_wait) } else { Departure::End };
+        let (Some(me), Ok(name)) = (crate::job::own_worker(peer), self.ending()) else { return departure };
         let deadline = peer.job_host().timing().lease.max(JOB_POLL.1 * 2);
         let count_left = || workers(peer, |member| member.standing == Standing::Left).len();
         let (started, wait) = (Instant::now(), self.host().track_wait());
@@ -99,7 +92,7 @@ impl Job {
             sleep(rest).await;
             rest = (rest * 2).min(JOB_POLL.1);
         }
-        Departure::End
+        departure
     }
 
     /// Leaves the cluster, or waits for the departure that is in progress.

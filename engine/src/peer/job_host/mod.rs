@@ -141,11 +141,6 @@ impl JobHost<'_> {
     pub(crate) async fn until_in_savepoint(self, actor: &ActorId) -> Result<(), String> {
         self.shared.until_in_savepoint(actor).await
     }
-
-    /// Waits for a new savepoint, but not past `end`.
-    pub(crate) async fn savepoint_before_leaving(self, end: tokio::time::Instant) {
-        self.shared.savepoint_before_leaving(end).await;
-    }
 }
 
 /// Leaving and stopping.

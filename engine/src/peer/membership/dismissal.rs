@@ -20,6 +20,8 @@ use crate::wire::{Answer, Request};
 pub(super) const LONGEST_PAUSE: u32 = 5;
 /// Who has left for longer has ended, or given up.
 pub(super) const DEPARTING: Duration = DEFAULT_CALL_DEADLINE;
+/// A peer that has left says why it has not stopped after this long. An ordinary dismissal is shorter.
+const WAIT_NOTICE: Duration = Duration::from_secs(4);
 
 impl Shared {
     /// Waits until nobody needs this peer's vote. It leaves since then.
@@ -28,9 +30,14 @@ impl Shared {
             return;
         }
         let (mut leading_since, mut leaderless_since) = (None, None);
+        let (started, mut announced) = (Instant::now(), None);
         for round in 0u32.. {
-            let is_last =
-                self.is_last() && (departure == Departure::End || !self.another_may_go_on(begun).await);
+            let (mut is_last, mut absent) =
+                (self.is_last(), self.nodes_of(|node, m| self.is_just_down(node, m)));
+            if is_last && !departure.ends_job() {
+                absent = self.others_that_may_go_on(begun).await;
+                is_last = absent.is_empty();
+            }
             let Some(consensus) = self.own.consensus() else { return };
             let answer = self.may_stop(consensus.id()).await;
             if answer == Some(true) {
@@ -49,9 +56,29 @@ impl Shared {
             if leaderless_since.is_some_and(|start| start.elapsed() >= self.own.lease() * 4) {
                 return;
             }
+            let awaits_return = !absent.is_empty() && !self.is_any_member_up();
+            if started.elapsed() >= WAIT_NOTICE && announced < Some(awaits_return) {
+                announced = Some(awaits_return);
+                self.announce_wait(awaits_return.then_some(absent.as_slice()));
+            }
             // It may take a while to copy what only this disk has.
             tokio::time::sleep(self.own.timing.heartbeat * (1 + round).min(2 * LONGEST_PAUSE) / 2).await;
         }
+    }
+
+    /// Says what this peer waits for: the return of these members, or else its dismissal.
+    fn announce_wait(&self, absent: Option<&[NodeId]>) {
+        let node = &self.own.node;
+        let Some(absent) = absent else {
+            crate::info!(%node, "this peer has left; waiting until the others need neither its vote nor its copies");
+            return;
+        };
+        let absent = Vec::from_iter(absent.iter().map(NodeId::as_str)).join(", ");
+        crate::warn!(
+            %node, absent,
+            advice = "no action is needed",
+            "the last peers have left; waiting briefly in case an absent member returns and needs their disks"
+        );
     }
 
     /// Completes when a leader confirms that this peer may stop. A peer that is partitioned while its departure commits
@@ -100,40 +127,50 @@ impl Shared {
     /// Whether no member is up any more. One that went down a moment ago may be back in another, and cannot go on
     /// without those that vote.
     pub(super) fn is_last(&self) -> bool {
-        let now = self.own.now();
-        let went_just_now =
-            |node: &NodeId| self.downtime.away_for(node, now).is_none_or(|time| time < RETURN_PATIENCE);
-        let counts = |(node, m): (&NodeId, &Member)| match m.standing {
-            Standing::Up => true,
-            Standing::Down => went_just_now(node),
-            Standing::Left => false,
-        };
+        let counts = |(node, m): (&NodeId, &Member)| m.standing == Standing::Up || self.is_just_down(node, m);
         self.own.state(|s| !s.members.iter().any(counts)) == Some(true)
     }
 
-    /// Whether a member that is not up may want to go on with the cluster, and needs this peer for that.
-    async fn another_may_go_on(&self, begun: Mono) -> bool {
-        if self.may_be_back(begun) {
-            return true;
+    fn is_any_member_up(&self) -> bool {
+        self.own.state(|s| s.living().next().is_some()) == Some(true)
+    }
+
+    fn is_just_down(&self, node: &NodeId, member: &Member) -> bool {
+        member.standing == Standing::Down
+            && self.downtime.away_for(node, self.own.now()).is_none_or(|time| time < RETURN_PATIENCE)
+    }
+
+    fn nodes_of(&self, which: impl Fn(&NodeId, &Member) -> bool) -> Vec<NodeId> {
+        let nodes = |s: &State| {
+            Vec::from_iter(s.members.iter().filter(|(node, m)| which(node, m)).map(|(node, _)| node.clone()))
+        };
+        self.own.state(nodes).unwrap_or_default()
+    }
+
+    /// The members that are not up, and of which one may need this peer to continue the cluster.
+    async fn others_that_may_go_on(&self, begun: Mono) -> Vec<NodeId> {
+        let restarting = self.may_be_back(begun);
+        if !restarting.is_empty() {
+            return restarting;
         }
         // One that is down and answers is not dead: its disk hangs, or it takes long to start.
         let down = self.disks_of(|_, m| m.standing == Standing::Down);
-        self.ask_each(down, &Request::Hints).await.iter().any(Result::is_ok)
+        let any_answers = self.ask_each(down, &Request::Hints).await.iter().any(Result::is_ok);
+        self.nodes_of(|_, m| any_answers && m.standing == Standing::Down)
     }
 
-    /// Whether another member had left a moment before this one began to: to be restarted, maybe. It could not go on
+    /// The members that had left a moment before this one began to: to be restarted, maybe. They could not go on
     /// without this disk. Those that leave at the same time have all done their work.
-    fn may_be_back(&self, begun: Mono) -> bool {
+    fn may_be_back(&self, begun: Mono) -> Vec<NodeId> {
         let now = self.own.now();
         let before = now.since(begun) + self.own.timing.heartbeat;
         // A peer that still waits for permission to stop is not restarting.
         let waiting = self.waiting_leavers();
-        let may_be = |(node, m): (&NodeId, &Member)| {
+        self.nodes_of(|node, m| {
             let has_stopped = m.standing == Standing::Left && !waiting.contains(&m.raft_id);
             let away = self.downtime.away_for(node, now).filter(|_| has_stopped && *node != self.own.node);
             away.is_some_and(|time| time > before && time < RETURN_PATIENCE)
-        };
-        self.own.state(|s| s.members.iter().any(may_be)) == Some(true)
+        })
     }
 
     /// Whether another member has left a moment ago, and may not have ended yet.

@@ -40,6 +40,9 @@ pub(crate) enum Departure {
     Drain,
     /// The work is done: nobody will be back.
     End,
+    /// The job has failed or is cancelled, and may be retried on other machines. The waits for savepoints get this much
+    /// time in addition to the deadline.
+    Failure(Duration),
     /// A drain that an operator requested, possibly through this peer.
     OperatorDrain,
     /// All processes may stop in turn. This peer saves its work but never hands over its vote, so that the cluster does
@@ -53,8 +56,53 @@ impl Departure {
             Self::Leave => (!made(Mistake::RestartCostsVote)).then_some(Intent::Restart),
             Self::Drain | Self::OperatorDrain => Some(Intent::Removal),
             Self::Suspend => Some(Intent::Suspension),
-            Self::End => None,
+            Self::End | Self::Failure(_) => None,
         }
+    }
+
+    /// Whether all processes know the job's outcome, and leave too.
+    pub(super) fn ends_job(self) -> bool {
+        matches!(self, Self::End | Self::Failure(_))
+    }
+}
+
+/// The time that a departure has left. Each step gets a share, so that one long message cannot keep the peer.
+struct DepartureTime {
+    end: Instant,
+    /// What the waits for savepoints may take in addition.
+    extra: Duration,
+}
+
+impl DepartureTime {
+    fn new(departure: Departure, deadline: Duration) -> Self {
+        let extra = if let Departure::Failure(extra) = departure { extra } else { Duration::ZERO };
+        Self { end: moment(deadline), extra }
+    }
+
+    fn left(&self) -> Duration {
+        self.end.saturating_duration_since(Instant::now())
+    }
+
+    fn half(&self) -> Instant {
+        Instant::now() + self.left() / 2
+    }
+
+    fn three_quarters(&self) -> Instant {
+        self.end - self.left() / 4
+    }
+
+    /// Runs a wait that ends at `share`, or when the extra time is used up if that is later.
+    async fn for_savepoint<F: Future>(
+        &mut self,
+        share: Instant,
+        wait: impl FnOnce(Instant) -> F,
+    ) -> F::Output {
+        let began = Instant::now();
+        let outcome = wait(share.max(moment(self.extra))).await;
+        let used = began.elapsed().min(self.extra);
+        self.extra -= used;
+        self.end += used;
+        outcome
     }
 }
 
@@ -73,7 +121,9 @@ impl Peer {
     /// keep their votes and copies, and a majority of their disks can restart the cluster.
     ///
     /// With [savepoints](crate::Builder::savepoints), the peer first waits up to half of `deadline` for a new
-    /// savepoint. If all peers leave, they wait up to three quarters of it for one with their final checkpoints.
+    /// savepoint. If all peers leave, they wait up to three quarters of it for one with their final checkpoints. A
+    /// missing savepoint is not an error, because the disks have the work. The peer warns of it, on standard error if
+    /// no subscriber records the warning.
     ///
     /// A handler that runs on this peer must not await this method, because the method waits for the handler to return.
     /// Call it from a separate task (`tokio::spawn`) and let the handler return.
@@ -195,45 +245,43 @@ impl Shared {
     }
 
     async fn leave(self: &Arc<Self>, departure: Departure, deadline: Duration) -> Result<(), WaitError> {
-        let (end, begun) = (moment(deadline), self.own.now());
-        // Each step gets half of the time that is left: one long message must not keep this peer from leaving.
-        let half = || Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
+        let (mut time, begun) = (DepartureTime::new(departure, deadline), self.own.now());
         self.leavers.note_time_for_tasks(deadline / 2);
         self.is_leaving.send_replace(true);
-        let tasks_end = half();
+        let tasks_end = time.half();
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
             crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
         }
-        let mut all_leave = false;
-        if departure != Departure::End {
+        if !departure.ends_job() {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
-            all_leave = self.first_savepoint(half()).await;
         }
+        let first_savepoint = match departure {
+            Departure::End => None,
+            _ => time.for_savepoint(time.half(), |end| self.first_savepoint(end)).await,
+        };
         let drains = departure.intent() == Some(Intent::Removal);
-        let three_quarters = || end - end.saturating_duration_since(Instant::now()) / 4;
-        let moved_by = three_quarters();
+        let moved_by = time.three_quarters();
         let is_overdue = drains && tokio::time::timeout_at(moved_by, self.drain()).await.is_err();
         if is_overdue {
             crate::warn!(node = %self.own.node, "leaving before every actor could move");
         }
-        let saved_by = if made(Mistake::BusyActorBlocksDeparture) { end } else { half() };
+        let saved_by = if made(Mistake::BusyActorBlocksDeparture) { time.end } else { time.half() };
         let saved_by = if drains { saved_by.max(moved_by) } else { saved_by };
         drop(tokio::time::timeout_at(saved_by, self.save_all(!is_overdue)).await);
-        let may_be_last = departure != Departure::End && self.can_take_last_savepoint();
-        if may_be_last {
+        if first_savepoint.is_some() {
             // An actor that started during the wait for the last savepoint would get no final checkpoint.
             self.hosting.close();
             drop(tokio::time::timeout_at(saved_by, self.save_all(!is_overdue)).await);
         }
-        drop(tokio::time::timeout_at(half(), self.hosting.until_stops_are_flushed()).await);
+        drop(tokio::time::timeout_at(time.half(), self.hosting.until_stops_are_flushed()).await);
         let unsaved = self.hosting.host.unsaved();
         self.leavers.note_unsaved(&unsaved);
         if let Some((actor, why)) = unsaved.first() {
             let (node, count) = (&self.own.node, unsaved.len());
             crate::warn!(%node, count, %actor, why, "leaving without saving the latest changes of some actors");
         }
-        if may_be_last {
-            self.last_savepoint(all_leave, three_quarters()).await;
+        if let Some(first) = first_savepoint {
+            time.for_savepoint(time.three_quarters(), |end| self.last_savepoint(first, end)).await;
         }
         let Some(incarnation) = self.own.incarnation() else { return Err(WaitError::NotMember) };
         let had_lease = self.gate.is_open();
@@ -242,7 +290,7 @@ impl Shared {
         self.gate.retire();
         // They would wait for a lease that never comes.
         self.local_actors.end();
-        let left = end.saturating_duration_since(Instant::now());
+        let left = time.left();
         let command = self.own.state(|s| s.departure(self.own.node.clone(), incarnation, departure.intent()));
         let command = command.ok_or(WaitError::NotMember)?;
         if departure == Departure::Suspend {
@@ -263,7 +311,7 @@ impl Shared {
             Ok(_) => {}
             Err(e) => return Err(WaitError::Undecided(e.to_string())),
         }
-        if tokio::time::timeout_at(end, self.until_dispensable(departure, begun)).await.is_err() {
+        if tokio::time::timeout_at(time.end, self.until_dispensable(departure, begun)).await.is_err() {
             let why = self.why_disk_is_needed(&self.own.node).await.unwrap_or_else(|| {
                 let is_second = self.own.admission().is_some_and(|own| self.is_second_disk(own.raft_id));
                 let cause = if is_second {
@@ -275,7 +323,7 @@ impl Shared {
             });
             return Err(WaitError::Undecided(why));
         }
-        drop(tokio::time::timeout_at(half(), self.until_share_is_collected()).await);
+        drop(tokio::time::timeout_at(time.half(), self.until_share_is_collected()).await);
         self.leavers.note_own_release();
         undone(unsaved)?;
         if drains { self.check_drained(&self.own.node, incarnation) } else { Ok(()) }

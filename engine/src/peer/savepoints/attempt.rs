@@ -6,15 +6,19 @@
 //! 3. It uploads the state, checks that all packs are stored, writes the head that lists them, and checks that no later
 //!    generation exists.
 //! 4. It commits `EndSavepoint`, and deletes what is no longer needed.
+//!
+//! When all peers leave, an attempt that has just begun returns to step 1, so that it has their final checkpoints.
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 use crate::archive::{
     Catalog, Generation, GenerationKind, GenerationRecords, PartWriter, SavepointHead, SavepointName,
-    SavepointPart, is_damage, retrying_briefly, wall_clock_ms,
+    SavepointPart, SharedPart, is_damage, retrying_briefly, wall_clock_ms,
 };
 use crate::canary::{Mistake, made};
 use crate::clock::{Mono, millis, moment};
@@ -51,6 +55,12 @@ pub(super) struct SavepointAttempt {
     pub(super) term: u64,
     /// Whether an earlier leader has begun it.
     pub(super) is_continued: bool,
+}
+
+impl SavepointAttempt {
+    fn new(cut: Arc<SavepointCut>, occasion: SavepointOccasion, is_continued: bool) -> Self {
+        Self { name: SavepointName::new(cut.index, occasion.cluster), cut, term: occasion.term, is_continued }
+    }
 }
 
 /// Asks one process about its upload repeatedly, and notices when it is lost.
@@ -120,9 +130,38 @@ impl Shared {
             }
             archive.probe().await.map_err(store)?;
         }
-        let attempt = self.begin_or_continue(savepoints, consensus, occasion).await?;
+        let mut attempt = self.begin_or_continue(savepoints, consensus, occasion).await?;
+        let (head, shared) = loop {
+            let (index, is_continued) = (attempt.cut.index, attempt.is_continued);
+            let age = self.downtime.age(index, self.own.now()).filter(|_| is_continued).unwrap_or_default();
+            let began = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+            tokio::select! {
+                biased;
+                uploaded = self.upload_contents(savepoints, attempt, occasion, age).boxed() => break uploaded?,
+                () = savepoints.until_outdated(index, began) => {}
+            }
+            attempt = SavepointAttempt::new(begin(savepoints, consensus).await?, occasion, false);
+        };
+        let (own_list, is_complete) = (head.shared.clone(), head.lost_actors == 0);
+        let head = self.publish(savepoints, head).await.map_err(store)?;
+        if head.shared == own_list {
+            savepoints.indexes.note_completed(head.name(), shared);
+        }
+        let SavepointHead { index, taken_at_ms, .. } = head;
+        let (name, settings) = (head.name().to_string(), savepoints.settings.clone());
+        Ok(TakenSavepoint { name, index, settings, taken_at_ms, bytes: head.bytes(), is_complete })
+    }
+
+    /// Uploads everything but the head. Returns the head, and the shared parts that it lists.
+    async fn upload_contents(
+        self: &Arc<Self>,
+        savepoints: &PeerSavepoints,
+        attempt: SavepointAttempt,
+        occasion: SavepointOccasion,
+        age: Duration,
+    ) -> Result<(SavepointHead, Vec<SharedPart>), String> {
+        let (archive, store) = (&savepoints.archive, |e: io::Error| savepoints.describe(e));
         let SavepointAttempt { cut, name, is_continued, .. } = &attempt;
-        let age = self.downtime.age(cut.index, self.own.now()).filter(|_| *is_continued).unwrap_or_default();
         let (taken_at_ms, checked) = (wall_clock_ms().saturating_sub(millis(age)), cut.clone());
         let check = move || checked.uploaders().map(|uploaders| (uploaders, checked.omitted_values()));
         let (uploaders, lost_actors) = run_blocking(check).await.map_err(|e| e.to_string())??;
@@ -157,22 +196,7 @@ impl Shared {
             shared: archive.write_shared_list(*name, list, &parts.shared).await.map_err(store)?,
             parts: parts.own,
         };
-        drop(attempt);
-        let own_list = head.shared.clone();
-        let head = self.publish(savepoints, head).await.map_err(store)?;
-        if head.shared == own_list {
-            savepoints.indexes.note_completed(head.name(), parts.shared);
-        }
-        let SavepointHead { index, taken_at_ms, .. } = head;
-        let (name, settings) = (head.name().to_string(), savepoints.settings.clone());
-        Ok(TakenSavepoint {
-            name,
-            index,
-            settings,
-            taken_at_ms,
-            bytes: head.bytes(),
-            is_complete: lost_actors == 0,
-        })
+        Ok((head, parts.shared))
     }
 
     /// Commits the entry whose state the savepoint has, unless an earlier leader has left a savepoint unfinished.
@@ -180,7 +204,7 @@ impl Shared {
         &self,
         savepoints: &PeerSavepoints,
         consensus: &Consensus,
-        SavepointOccasion { cluster, term, .. }: SavepointOccasion,
+        occasion: SavepointOccasion,
     ) -> Result<SavepointAttempt, String> {
         if unfinished_cut(consensus).is_some() {
             // The entry that has ended it may not be applied here yet.
@@ -190,7 +214,7 @@ impl Shared {
             Some(cut) => (cut, true),
             None => (begin(savepoints, consensus).await?, false),
         };
-        Ok(SavepointAttempt { name: SavepointName::new(cut.index, cluster), cut, term, is_continued })
+        Ok(SavepointAttempt::new(cut, occasion, is_continued))
     }
 
     pub(super) fn poll_uploader<'a>(

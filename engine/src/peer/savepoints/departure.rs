@@ -2,11 +2,16 @@
 //!
 //! The first is taken while its actors still run, so it costs no availability. If every member is leaving, a second one
 //! follows their final checkpoints, because their disks may never return.
+//!
+//! Unless its job has finished, every departure passes through [`Shared::last_savepoint`], which has three outcomes:
+//! another member stays and does the same when it leaves, a savepoint has every confirmed call, or the user is alerted.
 
 use futures_util::{FutureExt, StreamExt, stream};
 use std::future::ready;
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::clock::moment;
 use crate::id::NodeId;
 use crate::peer::own_process::waits::WaitCause;
 use crate::peer::savepoints::request::{DownloadWatch, NoSavepoint, download_wait};
@@ -25,51 +30,85 @@ const ATTEMPTS_BEFORE_LEAVING: usize = 2;
 /// How many members a departing peer asks about their departures concurrently.
 const CONCURRENT_QUESTIONS: usize = 16;
 
+/// An attempt gives way to the last savepoint only if the remaining time is this many times its age. If an older one
+/// were abandoned, there might be time for neither.
+const RESTART_FACTOR: u32 = 4;
+
+/// How the wait for the first savepoint has ended.
+pub(crate) enum FirstSavepoint {
+    /// All members are leaving. The leader continues its attempt meanwhile.
+    AllLeave,
+    Taken,
+    Missing(String),
+}
+
+/// The savepoint for which this peer waits after the final checkpoints of all members.
+#[derive(Clone, Copy)]
+pub(super) struct LastSavepointRequest {
+    index: u64,
+    end: Instant,
+}
+
+impl PeerSavepoints {
+    /// Completes if the leader should abandon the attempt that began at this log index and time, because the last
+    /// savepoint would otherwise have to wait for it.
+    pub(super) async fn until_outdated(&self, index: u64, began: Instant) {
+        let supersedes = |last: LastSavepointRequest| {
+            last.index > index && Instant::now() + began.elapsed() * RESTART_FACTOR < last.end
+        };
+        let mut requests = self.last_request.subscribe();
+        drop(requests.wait_for(|last| last.is_some_and(supersedes)).await);
+    }
+}
+
 impl Shared {
     /// Waits for a fresh savepoint, because a machine that gets notice is rarely the only one. It also waits if
     /// its own requests to the store are failing: the outage may be brief, or may not affect the leader.
-    pub(crate) async fn savepoint_before_leaving(&self, end: Instant) {
-        if let Some(savepoints) = self.savepoints.as_ref().filter(|_| self.own.admission().is_some()) {
-            self.departure_savepoint(savepoints, self.applied_index() + 1, end).await;
-        }
-    }
-
-    /// The same for a departure that continues with [`Shared::last_savepoint`]. It returns early, with true, once all
-    /// members are leaving. The leader completes this savepoint anyway.
-    pub(crate) async fn first_savepoint(&self, end: Instant) -> bool {
-        let Some(savepoints) = self.savepoints.as_ref() else { return false };
+    ///
+    /// Returns `None` if this peer has no part in savepoints.
+    pub(crate) async fn first_savepoint(&self, end: Instant) -> Option<FirstSavepoint> {
+        let savepoints = self.savepoints.as_ref().filter(|_| self.own.admission().is_some())?;
         *lock(&savepoints.departure) = DepartureStage::Saving;
         let all_leave = self.until_stages(|stage| stage != DepartureStage::Staying, |_| {});
-        tokio::select! {
+        Some(tokio::select! {
             biased;
-            () = self.savepoint_before_leaving(end) => false,
-            _ = all_leave, if self.can_take_last_savepoint() => true,
-        }
-    }
-
-    /// Whether this peer's departure may end with [`Shared::last_savepoint`]. Members of earlier releases cannot say
-    /// whether they stay.
-    pub(crate) fn can_take_last_savepoint(&self) -> bool {
-        let is_possible = |savepoints: &PeerSavepoints, s: &State| {
-            s.extension.level >= Level::MAJORITIES && s.savepoint_obstacle(&savepoints.settings).is_none()
-        };
-        self.savepoints.as_ref().is_some_and(|it| self.own.state(|s| is_possible(it, s)) == Some(true))
+            outcome = self.departure_savepoint(savepoints, self.applied_index() + 1, end) => {
+                outcome.map_or_else(FirstSavepoint::Missing, |()| FirstSavepoint::Taken)
+            }
+            _ = all_leave => FirstSavepoint::AllLeave,
+        })
     }
 
     /// Waits for a savepoint with the final checkpoints of all members, if they all leave. This peer must have written
-    /// its own. `all_leave` says that the others need not be asked again.
-    pub(crate) async fn last_savepoint(&self, all_leave: bool, end: Instant) {
+    /// its own, and must start no more actors. Alerts the user if the departure lacks its savepoint.
+    pub(crate) async fn last_savepoint(&self, first: FirstSavepoint, end: Instant) {
         let Some(savepoints) = self.savepoints.as_ref() else { return };
-        // Without a majority, the first savepoint has failed, too.
-        if !all_leave
-            && (!self.gate.is_open() || timeout_at(end, self.does_any_member_stay()).await != Ok(false))
-        {
-            return;
+        let has_obstacle = self.own.state(|s| s.savepoint_obstacle(&savepoints.settings)).flatten().is_some();
+        let any_stays = || timeout_at(end, self.does_any_member_stay()).map(|stays| stays == Ok(true));
+        let outcome = match first {
+            FirstSavepoint::Taken if any_stays().await => Ok(()),
+            FirstSavepoint::Missing(why) if has_obstacle || !self.gate.is_open() || any_stays().await => {
+                Err(why)
+            }
+            _ => self.save_stopped_cluster(savepoints, end).await,
+        };
+        if let Err(why) = outcome {
+            crate::alert!(
+                node = %self.own.node, why,
+                advice = "keep the data directories, which have the only copy of the work since the previous \
+                 savepoint; check the location, or raise `leave-within`",
+                "leaving without a new savepoint"
+            );
         }
+    }
+
+    async fn save_stopped_cluster(&self, savepoints: &PeerSavepoints, end: Instant) -> Result<(), String> {
+        // An actor that has missed its final checkpoint could still confirm a call, which the savepoint would lack.
+        self.hosting.host.stop_all();
         let (wait, mut awaited) = (self.own.waits.track(), String::new());
         let mut wait_for = |what: String| {
             // No process gives up on this kind of blocker.
-            let advice = "All peers are leaving. This one waits for at most three quarters of its deadline.";
+            let advice = "All peers are leaving. This one stops waiting before its deadline.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, what.clone(), advice));
             awaited = what;
         };
@@ -85,13 +124,11 @@ impl Shared {
             Some(own.max(others))
         };
         let Ok(Some(index)) = timeout_at(end, last_index).await else {
-            return warn_of_missing_savepoint(
-                &self.own.node,
-                &format!("the wait for {awaited} has timed out"),
-            );
+            return Err(format!("the wait for {awaited} has timed out"));
         };
         wait_for("the upload of the last savepoint".into());
-        self.departure_savepoint(savepoints, index, end).await;
+        savepoints.last_request.send_replace(Some(LastSavepointRequest { index, end }));
+        self.departure_savepoint(savepoints, index, end).await
     }
 
     pub(crate) fn departure_stage(&self) -> DepartureStage {
@@ -106,6 +143,11 @@ impl Shared {
     }
 
     async fn ask_stage(&self, node: &NodeId) -> Option<DepartureStage> {
+        let level = self.own.state(|s| Some(s.members.get(node)?.software().level))??;
+        // An earlier release cannot say whether it stays.
+        if level < Level::MAJORITIES.number() {
+            return Some(DepartureStage::Staying);
+        }
         let member = self.rpc.dest_of(node)?;
         match self.rpc.ask(&member, &Request::DepartureStage, Lane::Control, self.own.lease()).await {
             Ok(Answer::DepartureStage(stage)) => Some(stage),
@@ -127,23 +169,7 @@ impl Shared {
         is_reached: fn(DepartureStage) -> bool,
         mut note: impl FnMut(&NodeId),
     ) -> u64 {
-        let poll = |node: NodeId| {
-            let is_up = move |node: &NodeId| {
-                self.own.state(|s| s.members.get(node).is_some_and(|m| m.standing == Standing::Up))
-                    == Some(true)
-            };
-            async move {
-                while is_up(&node) {
-                    match self.ask_stage(&node).await {
-                        Some(DepartureStage::Saved(index)) => return index,
-                        Some(stage) if is_reached(stage) => return 0,
-                        _ => sleep(self.own.timing.heartbeat / 2).await,
-                    }
-                }
-                0
-            }
-            .boxed()
-        };
+        let poll = |node: NodeId| self.until_stage(node, is_reached).boxed();
         let members = self.other_living_members();
         let mut indexes = stream::iter(members.clone()).map(poll).buffered(CONCURRENT_QUESTIONS);
         let mut last = 0;
@@ -154,17 +180,42 @@ impl Shared {
         last
     }
 
-    /// Waits for a savepoint at this log index or a later one, and warns if there is none.
-    async fn departure_savepoint(&self, savepoints: &PeerSavepoints, index: u64, end: Instant) {
+    /// [`Shared::until_stages`] for one member.
+    async fn until_stage(&self, node: NodeId, is_reached: fn(DepartureStage) -> bool) -> u64 {
+        let standing = |s: &State| s.members.get(&node).map(|m| m.standing);
+        let poll = async {
+            loop {
+                match self.ask_stage(&node).await {
+                    Some(DepartureStage::Saved(index)) => return index,
+                    Some(stage) if is_reached(stage) => return 0,
+                    _ => sleep(self.own.timing.heartbeat / 2).await,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.own.wait_while(moment(Duration::MAX), |s| standing(s) == Some(Standing::Up)) => {
+                // One that has left has seen to its savepoint. One that is down may have confirmed calls until now.
+                let has_left = self.own.state(standing).flatten() == Some(Standing::Left);
+                if has_left { 0 } else { self.applied_index() }
+            }
+            index = poll => index,
+        }
+    }
+
+    /// Waits for a savepoint at this log index or a later one. The error says why there is none.
+    async fn departure_savepoint(
+        &self,
+        savepoints: &PeerSavepoints,
+        index: u64,
+        end: Instant,
+    ) -> Result<(), String> {
         let (mut download, mut why) = (DownloadWatch::default(), "there was not enough time".to_owned());
         let (wait, mut failures) = (self.own.waits.track(), 0);
         while failures < ATTEMPTS_BEFORE_LEAVING {
             match timeout_at(end, self.savepoint_from(savepoints, index, true)).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(NoSavepoint::Impossible(obstacle))) => {
-                    why = obstacle;
-                    break;
-                }
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(NoSavepoint::Impossible(obstacle))) => return Err(obstacle),
                 Ok(Err(NoSavepoint::AttemptFailed(error))) => why = error,
                 Err(_) => break,
             }
@@ -177,15 +228,6 @@ impl Shared {
             let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
-        warn_of_missing_savepoint(&self.own.node, &why);
+        Err(why)
     }
-}
-
-fn warn_of_missing_savepoint(node: &NodeId, why: &str) {
-    crate::warn!(
-        %node, why,
-        advice = "if all disks are lost, the work since the previous savepoint is repeated; keep the \
-         data directories, and check the location or raise `leave-within`",
-        "leaving without a new savepoint"
-    );
 }

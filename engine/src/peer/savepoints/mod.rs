@@ -39,6 +39,7 @@ use crate::archive::{
 };
 use crate::clock::millis;
 use crate::peer::savepoints::claim::ClaimProgress;
+use crate::peer::savepoints::departure::LastSavepointRequest;
 use crate::peer::savepoints::fencing::StoreContact;
 use crate::peer::savepoints::prune::PruneQueue;
 use crate::peer::savepoints::upload::PartUpload;
@@ -102,6 +103,7 @@ pub(crate) struct PeerSavepoints {
     /// Whether this generation was restored from the savepoint of a finished job, only to report its result.
     is_finished: AtomicBool,
     departure: Mutex<DepartureStage>,
+    last_request: watch::WatchSender<Option<LastSavepointRequest>>,
 }
 
 /// The value of a process's label. Peers of different releases must compute the same one.
@@ -143,6 +145,7 @@ impl PeerSavepoints {
             is_requested: Notify::new(),
             is_finished: AtomicBool::new(false),
             departure: Mutex::new(DepartureStage::Staying),
+            last_request: watch::WatchSender::new(None),
         }))
     }
 
