@@ -1,7 +1,8 @@
 //! Tells whether the files that a task has used have changed since it ran.
 //!
 //! The stamps are stored with the task's result or progress. They are taken afterwards, because a task may rewrite its
-//! input, and may be checked on another machine, whose copy of a file can have other times.
+//! input. Each stamp of an existing file has its location and its final version, and at that location any other version
+//! is a change. On another machine, a copy may have another time, or lack the task's edit.
 //!
 //! Repeating a task repeats its side effects, so only a changed input causes that. Any weaker sign causes a notice.
 
@@ -55,11 +56,20 @@ impl FileStamp {
         Path::new(OsStr::from_bytes(&self.name))
     }
 
+    /// Whether a repetition of the task would find another file than its first run, because of that run.
+    pub fn is_altered_by_task(&self) -> bool {
+        self.effect() == Some(TaskEffect::Rewritten) || self.state == StampedState::Deleted
+    }
+
+    fn effect(&self) -> Option<TaskEffect> {
+        if let StampedState::Existing(file) = &self.state { Some(file.effect) } else { None }
+    }
+
     /// Combines this stamp with an earlier one of the same scope or loop. If the file has changed between them, the
     /// program writes it, so a later change is only a doubt.
     pub fn following(mut self, earlier: &Self) -> Self {
         let content = |state: &StampedState| match *state {
-            StampedState::Input { size, digest, was_rewritten: false, .. } => Some((size, digest)),
+            StampedState::Existing(file) if file.effect == TaskEffect::Unchanged => Some(file.content()),
             _ => None,
         };
         let is_same = content(&self.state) == content(&earlier.state);
@@ -69,10 +79,10 @@ impl FileStamp {
             return self;
         }
         self.role = self.role.min(earlier.role);
-        if let StampedState::Input { was_rewritten, .. } = &mut self.state
-            && (*was_rewritten || !is_same)
+        if let StampedState::Existing(file) = &mut self.state
+            && (file.effect == TaskEffect::Rewritten || (file.effect == TaskEffect::Unchanged && !is_same))
         {
-            (self.role, *was_rewritten) = (FileRole::Possible, true);
+            (self.role, file.effect) = (FileRole::Possible, TaskEffect::Rewritten);
         }
         self
     }
@@ -80,37 +90,60 @@ impl FileStamp {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum StampedState {
-    Input {
-        size: u64,
-        modified: i64,
-        digest: ByteArray<16>,
-        /// Whether it changed while the task ran.
-        was_rewritten: bool,
-        /// Its content before that, which the copies of other machines still have.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        original: Option<OriginalInput>,
-    },
+    Existing(StampedFile),
     /// The task has deleted its input, so a later file with this name is another one.
     Deleted,
-    /// The task has written the file. This digest of the machine and the path says where it should still exist.
-    Output(ByteArray<16>),
-    /// The same, but the file existed before, so it may instead be an input that was edited meanwhile.
-    Rewritten(ByteArray<16>),
     /// A directory that a scope has listed, with a digest of the names in it.
     Listing(ByteArray<16>),
     /// No file, but another reason to doubt the result of a scope or round.
     FailedTask,
 }
 
+/// A file as its task has left it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct OriginalInput {
-    size: u64,
-    digest: ByteArray<16>,
-    /// Where the task has rewritten it. If this content returns there, the user has restored it.
+struct StampedFile {
+    /// A digest of the machine and the path.
     location: ByteArray<16>,
+    version: FileVersion,
+    digest: ByteArray<16>,
+    effect: TaskEffect,
+    /// The content before the task has rewritten it, which the copies of other machines still have.
+    original: Option<FileContent>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+impl StampedFile {
+    fn content(&self) -> FileContent {
+        FileContent { size: self.version.size, digest: self.digest }
+    }
+}
+
+/// What has happened to a file while its task ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum TaskEffect {
+    Unchanged,
+    /// The user may have done that instead of the task.
+    Rewritten,
+    Created,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct FileContent {
+    size: u64,
+    /// That of its [`sample`].
+    digest: ByteArray<16>,
+}
+
+/// How a file differs from its stamp.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileDifference {
+    Changed,
+    /// The task has written it here.
+    Missing,
+    /// A large file at another location has another time. It may be an equal copy, or a replacement on shared storage.
+    OtherTime,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct FileVersion {
     inode: u64,
     size: u64,
@@ -210,72 +243,107 @@ impl FileStamper {
     }
 
     /// A missing input is no change, because only some machines may have it.
-    fn has_changed(&self, stamp: &FileStamp) -> bool {
+    fn compare(&self, stamp: &FileStamp) -> Option<FileDifference> {
         let path = self.directory.join(stamp.path());
-        if let StampedState::Listing(digest) = stamp.state {
-            return listing_digest(&path).is_some_and(|own| own != digest);
-        }
-        let Some(version) = FileVersion::of(&path) else {
-            let (StampedState::Output(location) | StampedState::Rewritten(location)) = stamp.state else {
-                return false;
-            };
-            return location == location_of(&path);
-        };
-        let is_touched = version.touched.saturating_add(TIME_PRECISION) > stamp.taken;
-        let is_unedited_copy = |it: OriginalInput| {
-            it.location != location_of(&path)
-                && it.size == version.size
-                && self.digest(&path, version) == Some(it.digest)
-        };
-        match stamp.state {
-            StampedState::Input { original: Some(original), .. } if is_unedited_copy(original) => false,
-            StampedState::Input { size, modified, digest, .. } => {
-                let has_other_time = version.modified != modified;
-                let has_other_sample = || self.digest(&path, version).is_some_and(|own| own != digest);
-                version.size != size
-                    || (size > WHOLE_BYTES && is_touched && has_other_time)
-                    || ((is_touched || has_other_time) && has_other_sample())
+        let found = FileVersion::of(&path);
+        let is_touched = found.is_some_and(|it| it.touched.saturating_add(TIME_PRECISION) > stamp.taken);
+        let file = match stamp.state {
+            StampedState::Existing(file) => file,
+            StampedState::Deleted => return is_touched.then_some(FileDifference::Changed),
+            StampedState::Listing(digest) => {
+                return (listing_digest(&path)? != digest).then_some(FileDifference::Changed);
             }
-            StampedState::Deleted => is_touched,
-            _ => false,
+            StampedState::FailedTask => return None,
+        };
+        if found == Some(file.version) && !is_touched {
+            return None;
+        }
+        let is_here = file.location == location_of(&path);
+        let Some(version) = found else {
+            return (is_here && file.effect != TaskEffect::Unchanged).then_some(FileDifference::Missing);
+        };
+        let is_later_version = is_here || is_touched;
+        let may_have = |content: FileContent| {
+            content.size == version.size && self.digest(&path, version).is_none_or(|it| it == content.digest)
+        };
+        let is_unedited_copy = !is_here && file.original.is_some_and(may_have);
+        if is_unedited_copy || (file.effect == TaskEffect::Created && !is_later_version) {
+            None
+        } else if !may_have(file.content()) {
+            Some(FileDifference::Changed)
+        } else if version.size > WHOLE_BYTES && version.modified != file.version.modified {
+            Some(if is_later_version { FileDifference::Changed } else { FileDifference::OtherTime })
+        } else {
+            None
         }
     }
 
     /// Says which input has changed. Otherwise reports its doubts, with the option that would `redo` the task.
+    ///
+    /// Other tasks may write the same files as this one, except for an input that it has rewritten.
     pub fn check(&self, stamps: &[FileStamp], redo: &dyn Fn() -> String) -> Result<(), String> {
+        let is_own = |stamp: &FileStamp| stamp.role == FileRole::Input && stamp.is_altered_by_task();
+        self.check_with_owner(stamps.iter(), is_own, |_| redo())
+    }
+
+    /// Like [`Self::check`]. `is_own` says that no other task writes a file that this task has written. Any other such
+    /// file is expected to change, like a common log.
+    pub fn check_with_owner<'a>(
+        &self,
+        stamps: impl Iterator<Item = &'a FileStamp>,
+        is_own: impl Fn(&FileStamp) -> bool,
+        redo: impl Fn(&FileStamp) -> String,
+    ) -> Result<(), String> {
         let mut doubts = vec![];
         for stamp in stamps {
-            let doubt = match (self.has_changed(stamp), &stamp.state) {
-                (true, StampedState::Output(_) | StampedState::Rewritten(_)) => {
+            let is_written = matches!(stamp.effect(), Some(TaskEffect::Rewritten | TaskEffect::Created));
+            let difference = self
+                .compare(stamp)
+                .filter(|it| *it == FileDifference::Missing || !is_written || is_own(stamp));
+            let doubt = match difference {
+                Some(FileDifference::Missing) => {
                     "is missing, but the task that has written it is not repeated"
                 }
-                (true, _) if stamp.role == FileRole::Possible => {
+                Some(FileDifference::OtherTime) => {
+                    "has another time than on the machine of its task, which is not repeated"
+                }
+                Some(FileDifference::Changed) if stamp.role == FileRole::Possible => {
                     "has changed, but the tasks that may read it are not repeated"
                 }
-                (true, _) => return Err(format!("{} has changed", stamp.path().display())),
-                (false, StampedState::Input { was_rewritten: true, .. } | StampedState::Rewritten(_)) => {
+                Some(FileDifference::Changed) => {
+                    return Err(format!("{} has changed", stamp.path().display()));
+                }
+                None if stamp.effect() == Some(TaskEffect::Rewritten) => {
                     "changed while its task ran, which is not repeated because it may have done that itself"
                 }
-                (false, StampedState::FailedTask) => {
+                None if stamp.state == StampedState::FailedTask => {
                     "has failed in a finished scope or round, and is not retried"
                 }
-                (false, _) => continue,
+                None => continue,
             };
-            let is_file = stamp.state != StampedState::FailedTask;
-            doubts.push((if is_file { stamp.path() } else { "a task".as_ref() }, doubt));
+            doubts.push((stamp, doubt));
         }
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        for (name, doubt) in doubts {
+        for (stamp, doubt) in doubts {
+            let name = if stamp.state == StampedState::FailedTask { "a task".as_ref() } else { stamp.path() };
             let names = reported.entry(doubt).or_default();
             if names.len() < DOUBTS_SHOWN && names.insert(name.to_owned()) {
                 let end =
                     if names.len() == DOUBTS_SHOWN { ". Further such files are not listed" } else { "" };
-                let text =
-                    format!("{} {doubt}; if that is wrong, run again with {}{end}", name.display(), redo());
+                let text = format!(
+                    "{} {doubt}; if that is wrong, run again with {}{end}",
+                    name.display(),
+                    redo(stamp)
+                );
                 drop(writeln!(io::stderr(), "standin: {}", plain(&text)));
             }
         }
         Ok(())
+    }
+
+    /// Whether a check has advised an option that repeats a task.
+    pub fn has_reported_doubts(&self) -> bool {
+        !self.reported.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     pub fn for_attempt(&self) -> TaskFiles<'_> {
@@ -307,7 +375,7 @@ struct NamedFile {
     role: FileRole,
     /// Its version at the start of the attempt.
     first: Option<FileVersion>,
-    /// Only an input has one, in case the task rewrites it.
+    /// Only a file of this task has one, in case the task rewrites it.
     first_digest: Option<ByteArray<16>>,
 }
 
@@ -324,7 +392,7 @@ impl TaskFiles<'_> {
             let path = self.stamper.directory.join(name);
             let first = FileVersion::of(&path);
             let first_digest =
-                first.filter(|_| role == FileRole::Input).and_then(|it| self.stamper.digest(&path, it));
+                first.filter(|_| role < FileRole::Shared).and_then(|it| self.stamper.digest(&path, it));
             NamedFile { role, first, first_digest }
         };
         let known = self.files.entry(name.to_owned()).or_insert_with(examine);
@@ -363,17 +431,20 @@ impl TaskFiles<'_> {
             }
             let state = match last {
                 None => first.filter(|_| *role < FileRole::Shared).map(|_| StampedState::Deleted)?,
-                Some(_) if first.is_none() => StampedState::Output(location_of(&path)),
-                Some(_) if was_rewritten && *role != FileRole::Input => {
-                    StampedState::Rewritten(location_of(&path))
-                }
-                Some(version @ FileVersion { size, modified, .. }) => {
-                    let digest = self.stamper.digest(&path, version)?;
-                    let original =
-                        first.zip(*first_digest).filter(|_| was_rewritten).map(|(first, digest)| {
-                            OriginalInput { size: first.size, digest, location: location_of(&path) }
-                        });
-                    StampedState::Input { size, modified, digest, was_rewritten, original }
+                Some(version) => {
+                    let effect = match first {
+                        None => TaskEffect::Created,
+                        Some(_) if was_rewritten => TaskEffect::Rewritten,
+                        Some(_) => TaskEffect::Unchanged,
+                    };
+                    let original = first.zip(*first_digest).filter(|_| was_rewritten);
+                    StampedState::Existing(StampedFile {
+                        location: location_of(&path),
+                        version,
+                        digest: self.stamper.digest(&path, version)?,
+                        effect,
+                        original: original.map(|(first, digest)| FileContent { size: first.size, digest }),
+                    })
                 }
             };
             Some(FileStamp { name, role: *role, taken, state })
@@ -462,15 +533,22 @@ mod tests {
     }
 
     #[test]
-    fn an_older_copy_of_a_large_file_with_another_time_is_no_change() {
-        let dir = tempfile::tempdir().unwrap();
-        File::create(dir.path().join("a")).unwrap().set_len(WHOLE_BYTES + 1).unwrap();
-        let stamper = FileStamper::in_directory(dir.path().into());
-        let mut files = stamper.for_attempt();
+    fn an_older_large_file_with_another_time_is_a_change_where_the_task_has_run_and_a_doubt_elsewhere() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for (dir, seconds) in dirs.iter().zip([5, 9]) {
+            let file = File::create(dir.path().join("a")).unwrap();
+            file.set_len(WHOLE_BYTES + 1).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
+        }
+        let [here, elsewhere] = dirs.each_ref().map(|dir| FileStamper::in_directory(dir.path().into()));
+        let mut files = here.for_attempt();
         files.add("a".as_ref(), FileRole::Input);
-        let mut elsewhere = files.stamps(true).remove(0);
-        let StampedState::Input { modified, .. } = &mut elsewhere.state else { panic!("{elsewhere:?}") };
-        (*modified, elsewhere.taken) = (5, elsewhere.taken + 1_000_000_000);
-        assert_eq!(stamper.check(&[elsewhere], &String::new), Ok(()));
+        let mut stamps = files.stamps(true);
+        stamps[0].taken += 60_000_000_000;
+        assert_eq!((elsewhere.check(&stamps, &String::new), elsewhere.has_reported_doubts()), (Ok(()), true));
+        assert_eq!((here.check(&stamps, &String::new), here.has_reported_doubts()), (Ok(()), false));
+        fs::rename(dirs[1].path(), dirs[0].path().join("b")).unwrap();
+        fs::rename(dirs[0].path().join("b/a"), dirs[0].path().join("a")).unwrap();
+        assert_eq!(here.check(&stamps, &String::new), Err("a has changed".into()));
     }
 }

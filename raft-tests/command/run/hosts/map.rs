@@ -260,6 +260,35 @@ fn needs_sshd_a_map_is_kept_after_failed_rows_and_colliding_names_until_its_list
 
 #[test]
 #[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_detached_map_continues_with_two_corrected_rows_and_is_kept_for_its_advice_to_redo() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = r#"echo "$1" >>"$GATES/runs"; case $1 in */*) echo >>"$1" ;; bad*) exit 1 ;;
+        slow) until [ -e "$GATES/go" ]; do sleep 0.1; done ;; esac"#;
+    lab.desk.write("edited", "");
+    let edited = lab.desk.path("edited").display().to_string();
+    let run = |rest: &str| {
+        lab.map(&format!("--attempts 1 -j 4 --each x={edited},slow,{rest}"), &["--shell", script])
+    };
+    let first = run("bad1,bad2");
+    let has_failures = |entry: &std::path::PathBuf| {
+        let record = fs::read(entry.join("standin-map/list.json")).unwrap_or_default();
+        serde_json::from_slice::<serde_json::Value>(&record).is_ok_and(|it| !it["unfinished"][1].is_null())
+    };
+    first.expect("an attempt failed", 1);
+    wait_until("the launcher has seen both failures", || lab.desk.kept_jobs().iter().any(has_failures));
+    first.signal(Signal::INT);
+    first.exits(130, &["detached"]);
+    lab.desk.write("go", "");
+    wait_until("the job has failed", || lab.processes("map-host").is_empty());
+    lab.desk.take_runs();
+    run("c,d").exits(0, &["2 reused", "run again with --redo", "because this run has reported a doubt"]);
+    assert_eq!(lab.desk.take_runs(), "c d");
+    run(&format!("c,d --redo {edited}")).exits_with(0);
+    assert_eq!((lab.desk.take_runs(), lab.desk.kept_jobs()), (edited.clone(), vec![]));
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_colleagues_map_with_another_script_neither_gets_nor_deletes_a_finished_job() {
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
     let script =

@@ -51,7 +51,9 @@ fn a_list_may_lack_any_number_of_failed_inputs() {
     desk.take_runs();
     assert_eq!(desk.map_files("a b c d e", "").prints(0, &["2 reused"]), "abcde");
     assert_eq!((desk.take_runs().as_str(), desk.kept_jobs().len()), ("c d e", 0));
-    // A correction may also replace one finished input.
+    // A correction may also drop or replace one finished input.
+    desk.map_files("a b c d x", "").exits_with(70);
+    desk.map_files("a b c e", "").exits(0, &["3 reused"]);
     desk.map_files("a b c x y", "").exits_with(70);
     desk.map_files("a b d e d", "").exits(0, &["2 reused"]);
     assert!(desk.kept_jobs().is_empty());
@@ -105,11 +107,11 @@ fn only_corrected_inputs_and_changed_files_run_and_a_dry_run_lists_them() {
 
 #[test]
 fn an_unrelated_list_is_a_separate_job_unless_the_user_resumes() {
-    let desk = Desk::with_files("a b c");
-    desk.map_files("a b typo", "").exits_with(70);
+    let desk = Desk::with_files("a b c d");
+    desk.map_files("a b d typo", "").exits_with(70);
     let kept = desk.kept_jobs();
     desk.map_files("a c", "").exits(0, &["add --resume", kept[0].to_str().unwrap()]);
-    assert_eq!((desk.kept_jobs(), desk.take_runs()), (kept, "a a b c typo".into()));
+    assert_eq!((desk.kept_jobs(), desk.take_runs()), (kept, "a a b c d typo".into()));
     desk.map_files("c", "--resume").exits(1, &["no job of this command"]);
     desk.map_files("a c", "--resume").exits(0, &["1 reused, 1 new"]);
     assert_eq!((desk.kept_jobs(), desk.take_runs()), (vec![], "c".into()));
@@ -162,7 +164,7 @@ fn a_changed_script_is_named_and_a_task_that_uses_its_index_follows_that() {
 #[test]
 fn a_task_may_rewrite_its_input_and_a_checkpoint_is_dropped_with_the_file_that_it_has_read() {
     let desk = Desk::with_files("a b c");
-    let script = r#"echo "$1" >>runs; [ "$1" != a ] || { echo -n + >>a; exec cat a; }
+    let script = r#"echo "$1" >>runs; [ "x$1" != xa ] || { echo -n + >>"$1"; exec cat "$1"; }
         [ ! -e "$TASK_CHECKPOINT" ] || exec cat "$TASK_CHECKPOINT"
         echo -n "saved $(cat "$1")" >"$TASK_CHECKPOINT.new"; mv "$TASK_CHECKPOINT.new" "$TASK_CHECKPOINT"
         [ -e fixed ] && cat "$1""#;
@@ -179,6 +181,87 @@ fn a_task_may_rewrite_its_input_and_a_checkpoint_is_dropped_with_the_file_that_i
     desk.assert_tidy();
 }
 
+#[test]
+fn a_file_that_all_tasks_read_repeats_them_unless_the_user_ignores_it() {
+    let desk = Desk::with_files("a b keep.txt");
+    let run = |options: &str| {
+        let mut command = desk.map_command(&format!("--each x=a,b,c --attempts 1 {options}"));
+        Launcher::start(command.args(["cat", "keep.txt", "{}"]))
+    };
+    run("").exits_with(70);
+    desk.write("keep.txt", "1");
+    assert_eq!(run("--resume").prints(70, &["2 again, because keep.txt has changed"]), "1a1b");
+    ["keep.txt", "c"].into_iter().for_each(|name| desk.write(name, "2"));
+    assert_eq!(run("--ignore-changes ./keep.txt").prints(0, &["2 reused"]), "1a1b22");
+}
+
+#[test]
+fn a_file_that_a_task_has_written_repeats_it_after_a_change_unless_other_tasks_name_it_too() {
+    let desk = Desk::with_files("a.db b.db all.log");
+    desk.write("sheet", "id,group\na,g\nb,g\nc,g\nd,g\nbad,g");
+    let script = r#"echo "$1" >>runs; [ "$1" != bad ]; echo -n + >>"$1.db"; echo | tee -a all.log "$2.log" >/dev/null
+        cat "$1.db""#;
+    let start = || desk.map_shell("--sheet sheet --attempts 1 -j 1", script);
+    start().exits_with(70);
+    desk.take_runs();
+    ["b.db", "d.db"].into_iter().for_each(|name| desk.write(name, "new"));
+    assert_eq!(start().prints(70, &["b.db has changed", "d.db has changed"]), "a.db+new++new+");
+    assert_eq!(desk.take_runs(), "b bad d");
+}
+
+#[test]
+fn a_large_input_that_an_older_copy_replaces_repeats_its_task() {
+    let desk = Desk::new();
+    for (dir, byte) in [("other", "2"), ("data", "1")] {
+        fs::create_dir(desk.path(dir)).unwrap();
+        desk.write(&format!("{dir}/a"), &["0".repeat(3 << 20), "0".repeat(3 << 20)].join(byte));
+    }
+    fs::File::open(desk.path("data/a")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let start = || desk.map_shell("--each x=data/a,missing --attempts 1", r#"sleep 0.1; tr -d 0 <"$1""#);
+    assert_eq!(start().prints(70, &[]), "1");
+    fs::remove_dir_all(desk.path("data")).unwrap();
+    fs::rename(desk.path("other"), desk.path("data")).unwrap();
+    assert_eq!(start().prints(70, &["data/a has changed"]), "2");
+}
+
+#[test]
+fn a_run_that_advises_redo_keeps_its_job_only_for_that() {
+    let desk = Desk::with_files("a b");
+    let script = r#"echo "$1" >>runs; test -e "$1"; echo -n + >>"$1"; cat "$1""#;
+    let run = |options: &str| desk.map_shell(&format!("--attempts 1 --each {options}"), script);
+    for ending in ["--redo", "jobs delete", ""] {
+        run("x=a,typo").exits_with(70);
+        let output = run("x=a,b").exits(0, &["run again with --redo a", "the job is kept"]);
+        desk.take_runs();
+        let (next, runs) = match ending {
+            "--redo" => (run("x=a,b --redo a --redo b"), "a b"),
+            "" => (run("x=a,b"), "a b"),
+            _ => (desk.standin(output.split_once("run:\n  standin ").unwrap().1.lines().next().unwrap()), ""),
+        };
+        next.exits_with(0);
+        assert_eq!((desk.take_runs().as_str(), desk.kept_jobs()), (runs, vec![]), "{ending}");
+    }
+}
+
+#[test]
+fn a_job_that_a_later_run_has_overtaken_is_continued_only_on_request() {
+    for (later, options, status) in [("a b", "", 0), ("a y", "--discard", 70)] {
+        let desk = Desk::with_files("a b c d e f");
+        desk.map_files("a b c d x", "").exits_with(70);
+        desk.map_files("f", "").exits_with(0);
+        desk.map_files("a b c d x", "").exits(70, &["4 reused"]);
+        let output = desk.map_files(later, options).exits_with(status);
+        assert_eq!(output.contains("--discard has deleted nothing"), !options.is_empty());
+        desk.take_runs();
+        for list in ["a b c d x", "a b c d e"] {
+            desk.map_files(list, "").exits(1, &["nothing was started", "add --resume"]);
+        }
+        desk.map_files("a b c d x", "--resume").exits_with(70);
+        desk.map_files("a b c d e", "").exits(0, &["4 reused"]);
+        assert_eq!(desk.take_runs(), "e x");
+    }
+}
+
 /// The last input has no file, so the job is kept until the end. A printed result counts as finished.
 fn edit_at_random(seed: u64) {
     let (desk, mut random) = (Desk::new(), Prng::new(seed));
@@ -186,11 +269,14 @@ fn edit_at_random(seed: u64) {
     files.iter().for_each(|(name, content)| desk.write(name, content));
     let (mut list, mut spare) = (Vec::from_iter(files.keys().cloned()), vec![]);
     spare.extend(list.drain(25..));
-    let (mut finished, mut removed) = (vec![], 0);
+    let (mut finished, mut removed, mut prefix) = (vec![], 0, "0 ".to_owned());
+    desk.write("prefix.txt", &prefix);
+    let script = r#"echo "$1" >>runs; sleep 0.02; cat prefix.txt "$1""#;
     for version in 1..=5 {
         let options =
             if std::mem::take(&mut removed) > usize::from(version < 5) { "-j 2 --resume" } else { "-j 2" };
-        let launcher = desk.map_files(&(list.join(" ") + if version < 5 { " missing" } else { "" }), options);
+        desk.write("list", &(list.join("\n") + if version < 5 { "\nmissing" } else { "" }));
+        let launcher = desk.map_shell(&format!("--inputs list --attempts 1 {options}"), script);
         let is_killed = version < 5 && random.chance(60);
         if is_killed {
             let lines = 1 + random.below(20) as usize;
@@ -206,11 +292,16 @@ fn edit_at_random(seed: u64) {
             launcher.exits_with(if version < 5 { 70 } else { 0 });
         }
         let (printed, expected) =
-            (launcher.stdout(), String::from_iter(list.iter().map(|name| &*files[name])));
+            (launcher.stdout(), String::from_iter(list.iter().map(|name| prefix.clone() + &files[name])));
         assert!(expected.starts_with(&printed) && (is_killed || printed == expected), "{seed}: {printed}");
         let runs = desk.take_runs();
         assert_eq!(runs.split(' ').find(|name| finished.iter().any(|it| it == name)), None, "seed {seed}");
         finished.extend(list.iter().take(printed.lines().count()).cloned());
+        if random.chance(30) {
+            prefix = format!("{version} ");
+            desk.write("prefix.txt", &prefix);
+            finished.clear();
+        }
         for _ in 0..3 {
             let at = random.below(list.len() as u64) as usize;
             match random.below(4) {

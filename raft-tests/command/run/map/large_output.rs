@@ -73,6 +73,27 @@ fn delivered_files_leave_the_job_and_are_computed_again_only_if_they_are_missing
 }
 
 #[test]
+fn a_task_that_has_edited_its_input_is_not_repeated_for_a_missing_large_file() {
+    let desk = Desk::new();
+    desk.write("a", "1");
+    let script = r#"test -e "$1"; echo -n + >>"$1"; truncate -s 70M "$TASK_OUT/$1""#;
+    let start = || desk.map_shell("--each x=a,missing --attempts 1 --output o", script);
+    start().exits_with(70);
+    fs::remove_file(desk.path("o/a")).unwrap();
+    start().exits_with(70);
+    assert_eq!((desk.read("a").as_str(), fs::metadata(desk.path("o/a")).unwrap().len()), ("1+", 70 << 20));
+}
+
+#[test]
+fn a_new_file_with_the_time_of_its_input_is_no_moved_file() {
+    let desk = Desk::new();
+    desk.write("a", "1");
+    let run = desk.map_shell("--each x=a --attempts 1 --output o", r#"cp -p "$1" "$TASK_OUT"; false"#);
+    let has_birth_times = fs::metadata(desk.path("a")).unwrap().created().is_ok();
+    assert_eq!(run.exits_with(70).contains("moved or deleted an input"), !has_birth_times);
+}
+
+#[test]
 fn a_released_file_that_another_result_has_replaced_is_not_reused_although_its_size_and_time_are_equal() {
     let desk = Desk::new();
     let script = r#"[ "$1" != fails ] || exec test -e fixed

@@ -26,6 +26,7 @@ use super::plan::{AttemptPaths, CommandPlan};
 use super::result::{AttemptRecord, CommandOutput};
 use super::task_files::{FoundFiles, NOTICEABLE_FILES, OutputPacker, PackError, read_up_to};
 use crate::access::wall_clock;
+use crate::file_stamps::FileRole;
 use crate::machine::host_name;
 use crate::run::{Console, HOST_VARIABLE, ScratchDir, remove_tree};
 
@@ -264,6 +265,7 @@ impl AttemptRunner {
         let (words, mut files) = (self.plan.words(index, &paths), self.code.stamper.for_attempt());
         let named = identity::named_files(&self.plan, index, &words, &paths);
         named.iter().for_each(|(name, role)| files.add(name, *role));
+        self.code.shared_data().iter().for_each(|name| files.add(name, FileRole::Shared));
         if self.plan.has_output {
             record_inputs(dir, named.iter().map(|(name, _)| name)).map_err(unwritable)?;
         }

@@ -28,8 +28,10 @@ use crate::screen::{count, size};
 const STDOUT_FILE: &str = "stdout";
 /// The console queues a fixed number of pieces.
 const PIECE_BYTES: u64 = 1 << 20;
-/// A transfer of this size takes long enough to need a notice.
-const NOTICEABLE_BYTES: u64 = 256 << 20;
+/// The time between the notices about one transfer.
+const TRANSFER_NOTICE: Duration = Duration::from_secs(5);
+/// Why a job that has succeeded is kept.
+pub const KEPT_FOR_REDO: &str = "this run has reported a doubt, and --redo needs the stored results";
 /// The least time between two syncs that only let the directories of attempts go.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const SHOWN_DUPLICATES: u64 = 10;
@@ -97,6 +99,7 @@ struct IncomingResult {
     /// Its place in the spool.
     stdout: Range<u64>,
     files: StagedFiles,
+    notice_due: Instant,
 }
 
 pub struct Delivery {
@@ -190,6 +193,17 @@ impl Delivery {
         super::related::record(&self.plan, job_dir, is_new);
     }
 
+    /// For a failure that may belong to an earlier run with this list.
+    pub fn record_failure(&self, job_dir: &Path, index: u32) {
+        if index < self.plan.count() && !self.received.contains(index) {
+            super::related::record_failure(&self.plan, job_dir, index);
+        }
+    }
+
+    pub fn record_success(&self, job_dir: &Path) {
+        super::related::record_success(&self.plan, job_dir);
+    }
+
     pub fn received(&self) -> &TaskBitmap {
         &self.received
     }
@@ -277,16 +291,13 @@ impl Delivery {
                 output.stored.iter_mut().for_each(|stored| stored.files = None);
             }
         }
-        if let bytes @ NOTICEABLE_BYTES.. = output.stored.as_ref().map_or(0, StoredOutput::bytes) {
-            let task = self.plan.describe(index);
-            self.console.notify(&format!("delivering the {} of task {index} ({task})", size(bytes)));
-        } else if let files @ NOTICEABLE_FILES.. = output.files.len() {
+        if let files @ NOTICEABLE_FILES.. = output.files.len() {
             self.console.notify(&format!("delivering the {files} files of task {index}"));
         }
         let mut stdout = self.spool.begin();
         self.spool.append(&mut stdout, &output.stdout)?;
-        self.incoming =
-            Some(IncomingResult { index, output, offset: 0, stdout, files: StagedFiles::default() });
+        let (files, notice_due) = (StagedFiles::default(), Instant::now() + TRANSFER_NOTICE);
+        self.incoming = Some(IncomingResult { index, output, offset: 0, stdout, files, notice_due });
         Ok(())
     }
 
@@ -300,7 +311,13 @@ impl Delivery {
             dir.stage(&mut incoming.files, &incoming.output.files, contents)?;
         }
         incoming.offset += bytes.len() as u64;
-        if incoming.offset < stored.map_or(0, StoredOutput::bytes) {
+        if let Some(total) = stored.map(StoredOutput::bytes).filter(|total| incoming.offset < *total) {
+            if Instant::now() >= incoming.notice_due {
+                incoming.notice_due = Instant::now() + TRANSFER_NOTICE;
+                let (index, arrived) = (incoming.index, size(incoming.offset));
+                self.console
+                    .notify(&format!("delivering the output of task {index}: {arrived} of {}", size(total)));
+            }
             self.incoming = Some(incoming);
             return Ok(());
         }
@@ -416,6 +433,10 @@ impl Delivery {
                      directory {{out}}, which is also $TASK_OUT",
                     files.path.display()
                 ));
+            }
+            let leftover = files.path.join(DUPLICATES);
+            if self.duplicates == 0 && leftover.exists() {
+                self.console.notify(&format!("{} is left from an earlier run", leftover.display()));
             }
             files.sync()?;
         }

@@ -1,25 +1,26 @@
 //! What identifies the result of a task: its values, the command, and the files that either of them names.
 
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
 use std::fmt::Write;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use standin::job::Parameters;
 
-use super::plan::{AttemptPaths, CommandPlan, CommandTemplate, has_word};
+use super::command_files::{CommandFiles, QUOTES, as_path, possible_paths, script_words, source_words};
+use super::plan::{AttemptPaths, CommandPlan, CommandTemplate};
 use super::result::CommandOutput;
-use crate::file_stamps::{FileRole, FileStamp, FileStamper, WHOLE_BYTES, sample};
-use crate::run::{find_program, hash_of, quoted};
+use crate::file_stamps::{FileRole, FileStamp, FileStamper};
+use crate::run::quoted;
 
 /// The name of the stage. Earlier releases have added the digest of the plan.
 pub const STAGE: &str = "map";
-/// A command may have thousands of files as arguments.
-const MAX_CODE_FILES: usize = 64;
-const QUOTES: &[u8] = b"\"'";
+/// Exists in the work directory of a process that has advised `--redo`. `has_doubts` in transfer.sh reads it.
+pub const DOUBTS_FILE: &str = "doubts";
 
 /// The input of a task. Jobs store its digest.
 #[derive(Serialize, Deserialize)]
@@ -39,80 +40,73 @@ pub fn values_text(plan: &CommandPlan, index: u32) -> String {
     text
 }
 
-/// The word itself, and the value of `--option=VALUE`.
-fn possible_paths(word: &[u8]) -> impl Iterator<Item = &Path> {
-    let value = word.iter().position(|byte| *byte == b'=').map(|at| &word[at + 1..]);
-    [word].into_iter().chain(value).map(|name| Path::new(OsStr::from_bytes(name)))
+/// The device and the inode.
+type FileId = (u64, u64);
+
+fn file_id(path: &Path) -> Option<FileId> {
+    path.metadata().ok().map(|file| (file.dev(), file.ino()))
 }
 
-/// The words of a script, which also end at each of `quotes`. Each says whether it is the target of a redirection.
-fn script_words<'a>(script: &'a [u8], quotes: &[u8]) -> Vec<(&'a [u8], bool)> {
-    let is_separator =
-        |byte: &u8| byte.is_ascii_whitespace() || b"`;|&()<>".contains(byte) || quotes.contains(byte);
-    let (mut words, mut is_target) = (vec![], false);
-    for piece in script.split_inclusive(is_separator) {
-        let word = piece.split(is_separator).next().unwrap_or_default();
-        if !word.is_empty() {
-            words.push((word, std::mem::take(&mut is_target)));
-        }
-        is_target |= piece.ends_with(b">");
+/// The existing files that the values of more than one task name.
+fn files_of_several_tasks(plan: &CommandPlan) -> HashSet<FileId> {
+    let paths = AttemptPaths { out: "/{attempt}/out".as_ref(), checkpoint: "/{attempt}/checkpoint".as_ref() };
+    let (mut first_tasks, mut files) = (HashMap::new(), HashSet::new());
+    for index in 0..plan.count() {
+        let named = named_files(plan, index, &plan.words(index, &paths), &paths);
+        let ids = named.iter().filter_map(|(name, _)| file_id(name));
+        files.extend(ids.filter(|id| *first_tasks.entry(*id).or_insert(index) != index));
     }
-    words
-}
-
-fn code_words(script: &[u8]) -> Vec<&[u8]> {
-    script_words(script, QUOTES)
-        .into_iter()
-        .filter(|(_, is_target)| !is_target)
-        .map(|(word, _)| word)
-        .collect()
+    files
 }
 
 /// The program and the files that the command names for all tasks, as this machine has them.
 pub struct CommandCode {
     plan: Arc<CommandPlan>,
     pub stamper: FileStamper,
-    digests: BTreeMap<String, String>,
-    uses_index: bool,
+    files: CommandFiles,
+    /// Computed only once a file has changed that a task has written.
+    of_several_tasks: OnceLock<HashSet<FileId>>,
 }
 
 impl CommandCode {
     pub fn read(plan: &Arc<CommandPlan>) -> Self {
-        let (words, programs) = match plan.template() {
-            CommandTemplate::Direct(words) => (Vec::from_iter(words.iter().map(|word| &word[..])), 1),
-            CommandTemplate::Shell(script) => (code_words(script), usize::MAX),
-        };
-        let mentions_index = |text: &[u8]| has_word(text, b"TASK_INDEX");
-        let mut uses_index = plan.mentions("index") || words.iter().any(|word| mentions_index(word));
-        let mut digests = BTreeMap::new();
-        for (at, name) in
-            words.iter().enumerate().flat_map(|(at, word)| possible_paths(word).map(move |it| (at, it)))
-        {
-            let own = plan.shared_workdir().join(name);
-            let is_searched = at < programs && name.parent() == Some("".as_ref());
-            let program = is_searched.then(|| find_program(name).ok()).flatten();
-            let path = program.as_deref().unwrap_or(&own);
-            let Some(size) = path.metadata().ok().filter(|file| file.is_file()).map(|file| file.len()) else {
-                continue;
-            };
-            let Ok(content) = sample(path) else { continue };
-            uses_index |= size <= WHOLE_BYTES && mentions_index(&content);
-            digests
-                .insert(name.display().to_string(), hash_of([&size.to_le_bytes()[..], &content].into_iter()));
-            if digests.len() == MAX_CODE_FILES {
-                break;
-            }
-        }
-        Self { plan: plan.clone(), stamper: FileStamper::default(), digests, uses_index }
+        let (stamper, files) = (FileStamper::default(), CommandFiles::read(plan));
+        Self { plan: plan.clone(), stamper, files, of_several_tasks: OnceLock::new() }
+    }
+
+    /// The files other than code that the command names for all tasks.
+    pub fn shared_data(&self) -> &[PathBuf] {
+        &self.files.data
     }
 
     /// Says whether the sources of stored work have changed. The work in the job of an earlier release has none.
     pub fn check(&self, index: usize, sources: Option<&TaskSources>) -> Result<(), String> {
         let Some(sources) = sources else { return Ok(()) };
-        if self.uses_index && sources.index as usize != index {
+        if self.files.uses_index && sources.index as usize != index {
             return Err("the command uses the index, which has changed".into());
         }
-        self.stamper.check(&sources.files, &|| redo_option(&self.plan, index as u32))
+        self.check_files(index as u32, &sources.files)
+    }
+
+    /// Says which file of a task has changed.
+    pub fn check_files(&self, index: u32, stamps: &[FileStamp]) -> Result<(), String> {
+        let absolute = |name: &Path| std::path::absolute(name).ok();
+        let is_compared = |stamp: &&FileStamp| {
+            let mut ignored = self.plan.limits.ignored_files.iter();
+            ignored.all(|name| absolute(as_path(name)) != absolute(stamp.path()))
+        };
+        let is_own = |stamp: &FileStamp| {
+            let others = || self.of_several_tasks.get_or_init(|| files_of_several_tasks(&self.plan));
+            let id = file_id(stamp.path());
+            stamp.shared_name().is_none()
+                && self.shared_data().iter().all(|name| file_id(name) != id)
+                && id.is_some_and(|id| !others().contains(&id))
+        };
+        let redo = |stamp: &FileStamp| match stamp.shared_name() {
+            Some(_) => "--discard".into(),
+            None => redo_option(&self.plan, index),
+        };
+        self.stamper.check_with_owner(stamps.iter().filter(is_compared), is_own, redo)
     }
 
     /// Says why a result is no longer valid.
@@ -130,7 +124,8 @@ impl CommandCode {
         let command = Parameters::new().with("the command", &self.plan.command_digest);
         // Without any code, each version of this executable would count as a change.
         let code = self
-            .digests
+            .files
+            .code
             .iter()
             .fold(command.code("standin", &()), |all, (name, digest)| all.code(name, digest));
         code.advice_to_ignore("").advice_to_redo("stop, and add --discard")
@@ -171,17 +166,18 @@ pub fn named_files(
     let dir = plan.workdir(index, paths).unwrap_or_default();
     let inputs = values.iter().flat_map(|value| [PathBuf::from(value), dir.join(value)]);
     let mut files = Vec::from_iter(inputs.map(|name| (name, FileRole::Input)));
+    // In a directory of its own, any word can name a file of the task.
+    let has_own_dir = dir != plan.shared_workdir();
     let derived = match plan.template() {
         CommandTemplate::Direct(template) => {
             let replaced = words.iter().zip(template).filter(|(word, fixed)| word.as_bytes() != &fixed[..]);
-            // In a directory of its own, any word can name a file of the task.
-            let has_own_dir = dir != plan.shared_workdir();
             if has_own_dir { words.to_vec() } else { replaced.map(|(word, _)| word.clone()).collect() }
         }
         CommandTemplate::Shell(script) => {
             let mut variables = plan.variables(index, paths);
             variables.extend(values.iter().zip(1..).map(|(value, at)| (format!("{at}"), value.into())));
-            expanded_words(script, &variables)
+            let fixed = source_words(script).filter(|_| has_own_dir).map(|word| as_path(word).into());
+            expanded_words(script, &variables).into_iter().chain(fixed).collect()
         }
     };
     let is_scratch = |name: &Path| paths.out.parent().is_some_and(|scratch| name.starts_with(scratch));
@@ -233,12 +229,6 @@ pub fn redo_setting(tasks: &[u32]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::map::plan::tests::plan;
-
-    #[test]
-    fn the_targets_of_redirections_are_no_code() {
-        let words = code_words(b"./a \"b\"<c >>d 2> 'e' | f;g");
-        assert_eq!(words, ["./a", "b", "c", "2", "f", "g"].map(str::as_bytes));
-    }
 
     #[test]
     fn a_word_of_a_script_is_a_name_if_all_its_variables_are_known() {

@@ -10,15 +10,18 @@ use std::time::Duration;
 
 use standin::job::{JobError, ReusePreview, Settings};
 
-use super::delivery::Delivery;
+use super::delivery::{Delivery, KEPT_FOR_REDO};
 use super::plan::CommandPlan;
 use super::process::{self, DataPlace, MapError, MapProcess, OutcomeSink};
-use super::{WORK_DIR, keep_only_copies, related};
+use super::related::{self, JobStanding};
+use super::{WORK_DIR, keep_only_copies};
 use crate::jobs::directory::{OUTCOME, REPORT, is_store};
 use crate::jobs::own::{OwnJob, describes_cluster};
 use crate::machine::{self, gpu_count};
 use crate::reporter::RunSummary;
-use crate::run::{Console, LaunchArguments, SUPERVISED_VARIABLE, default_parent, find_program, hash_of};
+use crate::run::{
+    Console, LaunchArguments, SUPERVISED_VARIABLE, default_parent, find_program, hash_of, quoted,
+};
 use crate::screen::size;
 
 /// These differ between the attempts of one task.
@@ -72,7 +75,13 @@ fn locate(
     };
     // A user adds `--dir` when the job has filled the disk of the default directory.
     let kept = find(&parent).or_else(|| launch.has_dir().then(|| find(&default_parent()))?);
+    kept.iter().filter(|_| !resumes && !launch.discard).try_for_each(|dir| related::refuse_overtaken(dir))?;
     Ok((parent.join(name), kept))
+}
+
+/// Whether the command deletes the kept job instead of continuing it.
+fn replaces(kept: &Path, launch: &LaunchArguments, resumes: bool) -> bool {
+    launch.discard || (!resumes && related::standing(kept) == JobStanding::Succeeded)
 }
 
 fn delete(job: OwnJob, console: &Console) -> Result<(), String> {
@@ -88,6 +97,9 @@ fn prepare(
     resumes: bool,
     console: &Console,
 ) -> Result<OwnJob, String> {
+    if launch.discard {
+        related::record_discard(plan, &launch.parent_dir());
+    }
     match locate(plan, launch, resumes)? {
         (_, None) if resumes => Err(
             "no job of this command and working directory is kept that has these options, these columns and one of \
@@ -96,10 +108,13 @@ fn prepare(
         ),
         (dir, None) => {
             let job = lock(OwnJob::open(dir))?;
+            if launch.discard {
+                console.notify("--discard has deleted nothing, because no job with this list or a similar one is kept");
+            }
             related::notice(plan, &launch.parent_dir(), launch).inspect(|notice| console.notify(notice));
             Ok(job)
         }
-        (dir, Some(kept)) if launch.discard => {
+        (dir, Some(kept)) if replaces(&kept, launch, resumes) => {
             delete(lock(OwnJob::open(kept.clone()))?, console)?;
             console.notify(&format!("deleted the job in {}, with all its results", kept.display()));
             lock(OwnJob::open(dir))
@@ -150,7 +165,9 @@ pub fn preview(
         );
         return Ok(None);
     }
-    let Some(kept) = locate(plan, launch, resumes)?.1.filter(|_| !launch.discard) else { return Ok(None) };
+    let Some(kept) = locate(plan, launch, resumes)?.1.filter(|kept| !replaces(kept, launch, resumes)) else {
+        return Ok(None);
+    };
     let (job, console) = (lock(OwnJob::open_existing(kept))?, super::start_console(false)?);
     let settings = own_settings(&job, plan, &resolved)?;
     // A process replaces them, and `standin tasks` still needs those of the last run.
@@ -211,7 +228,7 @@ pub fn run(
     let is_own = !describes_job(&resolved);
     launch.check_without_hosts(is_own)?;
     console.print_own_log();
-    let (mut own_job, mut names, mut advice) = (None, Ok(()), None);
+    let (mut own_job, mut names, mut advice, mut has_doubts) = (None, Ok(()), None, false);
     let work = async {
         let _setup = launch.set_up_locally(console).await?;
         let mut settings = Settings::default();
@@ -247,6 +264,7 @@ pub fn run(
         delivery.record_end(process.data_dir());
         advice = delivery.advice(process.data_dir().as_ref());
         names = delivery.check_names();
+        has_doubts = process.has_doubts();
         outcome
     };
     let runtime = machine::runtime()?;
@@ -276,9 +294,21 @@ pub fn run(
              correct the list"
         ));
     }
+    if let Some(job) = own_job.as_ref().filter(|_| has_succeeded) {
+        related::record_success(plan, &job.dir);
+        if has_doubts {
+            console.notify(&format!(
+                "the job is kept, because {KEPT_FOR_REDO}. The same command without --redo or --resume starts a new \
+                 job. To delete this one, run:\n  standin jobs delete {}",
+                quoted(job.dir.as_ref())
+            ));
+        }
+    }
     runtime.block_on(console.flush_briefly());
     // This stops the peer.
     drop(runtime);
-    own_job.filter(|job| has_succeeded || !is_store(&job.dir)).map_or(Ok(()), OwnJob::delete)?;
+    own_job
+        .filter(|job| (has_succeeded && !has_doubts) || !is_store(&job.dir))
+        .map_or(Ok(()), OwnJob::delete)?;
     if status == 0 { names.map(|()| 0) } else { Ok(status) }
 }

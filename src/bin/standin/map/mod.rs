@@ -1,7 +1,7 @@
 //! `standin map`: runs a command for each of many inputs. docs/reference/map.md describes the behavior.
 //!
 //! - `inputs` and `sheet` read the lists of values, and `plan` turns them and the command into command lines.
-//! - `identity` says when a stored result is still valid.
+//! - `identity` says when a stored result is still valid, and `command_files` tells the command's code from its data.
 //! - `process` is an ordinary job program. It runs each `attempt`, whose `checkpoint` it saves, and whose
 //!   `error_log` it keeps. An attempt returns a `result`, or leaves its evidence among the `failed_attempts`.
 //! - `attempt_dirs` keeps the files of a command until the job has them. `task_files` adds them and the
@@ -16,6 +16,7 @@ mod attempt;
 mod attempt_dirs;
 mod captured_stdout;
 mod checkpoint;
+mod command_files;
 pub mod delivery;
 pub mod error_log;
 mod failed_attempts;
@@ -86,7 +87,8 @@ Exit status:
   130, 143  SIGINT or SIGTERM
 
 Unless everything has succeeded, the results are kept, and the same command runs only the remaining tasks.
-That also holds after you edit the list. A task whose input file has changed runs again.";
+That also holds after you edit the list, the program or its script. A task runs again if another file that its
+arguments name has changed.";
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -175,6 +177,9 @@ pub struct MapArguments {
     /// Continue an earlier run, and repeat the finished tasks that have this value. Can be repeated
     #[arg(long, value_name = "[NAME=]VALUE", conflicts_with_all = ["stop", "discard"])]
     redo: Vec<OsString>,
+    /// Keep the results of an earlier run although this file has changed. Can be repeated
+    #[arg(long, value_name = "FILE")]
+    ignore_changes: Vec<OsString>,
     /// Print the commands that would run, instead of running them.
     ///
     /// With --hosts or job settings, this prints all commands, including those of finished tasks.
@@ -252,11 +257,19 @@ impl MapArguments {
         }
         let name = local::job_name(&plan)?;
         let kept = related::job_on_hosts(&plan, &self.launch, &name, resumes);
-        if !self.launch.stops() && !resumes && kept.is_none() {
-            related::notice(&plan, &self.launch.parent_dir(), &self.launch)
-                .inspect(|notice| console.notify(notice));
+        match &kept {
+            _ if self.launch.stops() || resumes => {}
+            Some(_) if self.launch.discard => {}
+            Some((_, entry)) => related::refuse_overtaken(entry)?,
+            None => {
+                related::notice(&plan, &self.launch.parent_dir(), &self.launch)
+                    .inspect(|notice| console.notify(notice));
+            }
         }
-        let job = kept.unwrap_or_else(|| HostJob {
+        if self.launch.discard {
+            related::record_discard(&plan, &self.launch.parent_dir());
+        }
+        let job = kept.map(|(job, _)| job).unwrap_or_else(|| HostJob {
             name: self.launch.name_or(name),
             is_edited: false,
             access: None,
@@ -335,6 +348,11 @@ impl MapArguments {
             ok_statuses: self.ok_status.clone(),
             has_private_tmp: self.private_tmp,
             save_interval: self.save_interval,
+            ignored_files: self
+                .ignore_changes
+                .iter()
+                .map(|name| name.as_encoded_bytes().to_vec().into())
+                .collect(),
         };
         let variables = self.launch.digest_of_variables();
         let mut plan = CommandPlan::new(template, parameters, self.output.is_some(), variables, limits)?;

@@ -1,7 +1,8 @@
 //! Tells whether the directory of an attempt may have the only copy of a file.
 //!
 //! A script can move any file, so this does not depend on the command. A moved file keeps its time, also on another
-//! file system or after `gzip`. So does one from `cp -p` or `tar`, which is therefore kept without need.
+//! file system or after `gzip`. So does one from `tar`, which is therefore kept without need. A new file with the time
+//! of an input that still exists is no such sign: `zstd` and `cp -p` copy that time.
 
 use std::ffi::OsStr;
 use std::io;
@@ -29,12 +30,18 @@ pub fn may_have_only_copy(dir: &Path) -> bool {
     let record = dir.join(INPUTS_FILE);
     let started = record.metadata().and_then(|found| found.modified()).ok();
     let Some((inputs, started)) = read_record::<Vec<ByteBuf>>(&record).zip(started) else { return false };
-    let has_vanished =
-        inputs.iter().any(|input| Path::new(OsStr::from_bytes(input)).symlink_metadata().is_err());
+    let paths = inputs.iter().map(|input| Path::new(OsStr::from_bytes(input)));
+    let has_vanished = paths.clone().any(|input| input.symlink_metadata().is_err());
+    let input_times = Vec::from_iter(paths.filter_map(|input| input.metadata().ok()?.modified().ok()));
+    let may_be_moved = |file: walkdir::Metadata| {
+        let is_new = file.created().is_ok_and(|time| time >= started);
+        let is_old = |time| time < started && !(is_new && input_times.contains(&time));
+        file.nlink() == 1 && file.modified().is_ok_and(is_old)
+    };
     let is_output = |entry: &walkdir::DirEntry| {
         entry.depth() != 1 || entry.file_name().as_bytes().starts_with(OUT_DIR.as_bytes())
     };
     let entries = WalkDir::new(dir).into_iter().filter_entry(is_output).flatten();
     let mut files = entries.filter_map(|entry| entry.metadata().ok()).filter(|it| !it.is_dir());
-    files.any(|file| has_vanished || (file.nlink() == 1 && file.modified().is_ok_and(|time| time < started)))
+    files.any(|file| has_vanished || may_be_moved(file))
 }

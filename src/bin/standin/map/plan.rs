@@ -54,6 +54,9 @@ pub struct TaskLimits {
     pub has_private_tmp: bool,
     #[serde(default)]
     pub save_interval: Option<Duration>,
+    /// The values of `--ignore-changes`.
+    #[serde(default)]
+    pub ignored_files: Vec<ByteBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::attempt::AttemptRunner;
 use super::attempt_dirs::{AttemptDirs, KEPT_DIR};
 use super::delivery::Delivery;
-use super::identity::{CommandCode, STAGE, TaskInput, redo_option, values_text};
+use super::identity::{CommandCode, DOUBTS_FILE, STAGE, TaskInput, redo_option, values_text};
 use super::output_server::OutputServer;
 use super::plan::{CommandPlan, TaskLimits};
 use super::records::{RecordFile, ResultRecord};
@@ -274,6 +274,11 @@ impl MapProcess {
         self.job.data_dir().unwrap_or(Path::new(""))
     }
 
+    /// Whether this process has advised `--redo`, for which the job must be kept.
+    pub fn has_doubts(&self) -> bool {
+        self.runner.code.stamper.has_reported_doubts()
+    }
+
     /// Takes part in all tasks, and ends the job.
     pub async fn run(&self, mut sink: OutcomeSink<'_>) -> Result<(), MapError> {
         let server = if let OutcomeSink::Launcher(_, server) = sink { Some(server) } else { None };
@@ -308,6 +313,8 @@ impl MapProcess {
             failed_attempts::read_all(self.data_dir())
                 .for_each(|(index, it)| delivery.note_attempt(index, &it));
             delivery.delete_originals()?;
+        } else if self.has_doubts() {
+            fs::write(self.data_dir().join(WORK_DIR).join(DOUBTS_FILE), "").map_err(|e| unwritable(&e))?;
         }
         if matches!(failure, Ok(_) | Err(MapError::Job(JobError::Failed(_)))) {
             sink.finish().await?;

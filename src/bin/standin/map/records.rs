@@ -12,15 +12,17 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 
 use super::delivery::TaskBitmap;
+use super::identity::{CommandCode, DOUBTS_FILE};
 use super::output_server::OutputRequest;
+use super::plan::CommandPlan;
 use super::result::CommandOutput;
 use super::{WORK_DIR, error_log, failed_attempts};
-use crate::file_stamps::FileStamper;
 use crate::run::is_locked;
 use crate::screen;
 
@@ -142,15 +144,17 @@ fn directory_file(data_dir: &Path) -> PathBuf {
 /// Says which input of a recorded result has changed on this host.
 fn find_changed_input(data_dir: &Path) -> io::Result<Option<String>> {
     let directory = OsString::from_vec(fs::read(directory_file(data_dir))?);
-    let stamper = FileStamper::in_directory(PathBuf::from(directory));
     let (mut reader, mut changed) = (RecordReader { file: File::open(path_in(data_dir))?, offset: 0 }, None);
+    let plan = Arc::new(CommandPlan::of_this_executable()?);
+    std::env::set_current_dir(directory)?;
+    let code = CommandCode::read(&plan);
     while changed.is_none()
         && let Some((header, body)) = reader.next(|_| true)?
     {
-        if let Some(ResultRecord::Output(_, CommandOutput { sources: Some(sources), .. })) =
+        if let Some(ResultRecord::Output(index, CommandOutput { sources: Some(sources), .. })) =
             header.decode(body)
         {
-            changed = stamper.check(&sources.files, &String::new).err();
+            changed = code.check_files(index, &sources.files).err();
         }
     }
     Ok(changed)
@@ -163,6 +167,7 @@ impl RecordFile {
     pub fn create(data_dir: &Path) -> io::Result<Self> {
         let path = path_in(data_dir);
         drop(fs::remove_file(&path));
+        drop(fs::remove_file(path.with_file_name(DOUBTS_FILE)));
         drop(
             std::env::current_dir()
                 .and_then(|dir| fs::write(directory_file(data_dir), dir.as_os_str().as_bytes())),

@@ -1,7 +1,8 @@
 //! Frees the stored files of a job on one machine once they are durable in `--output`, so that they are not kept twice.
 //!
 //! A receipt takes their place. A later run reuses such a result only while its files are still in `--output`. Small
-//! jobs release nothing, so they can always deliver everything again.
+//! jobs release nothing, so they can always deliver everything again. Neither does a task that has rewritten or deleted
+//! one of its files, because a repetition would not give the same result.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -16,6 +17,7 @@ use standin::job::StoredBytes;
 use super::WORK_DIR;
 use super::output_dir::short_hash;
 use super::result::CommandOutput;
+use crate::file_stamps::FileStamp;
 use crate::run::sync_file_system;
 
 /// Each release syncs the file system, so it waits for this many bytes.
@@ -105,6 +107,9 @@ impl ReleasedFiles {
 
     /// For a result whose files have all arrived under their own names.
     pub fn note_delivered(&self, result: &CommandOutput) {
+        if result.sources.iter().flat_map(|sources| &sources.files).any(FileStamp::is_altered_by_task) {
+            return;
+        }
         let Some((handle, state)) = handle_of(result).and_then(|it| Some((it, self.state_of(result)?)))
         else {
             return;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::launcher::HostLauncher;
 use super::local_entry::{LocalEntry, OpenEntry};
 use super::session::{REMOVED, RESUMED};
-use crate::map::delivery::Delivery;
+use crate::map::delivery::{Delivery, KEPT_FOR_REDO};
 use crate::run::RunOrder;
 use crate::run::files::FetchOrder;
 use crate::run::manifest::short_id;
@@ -45,7 +45,7 @@ pub struct Confirmation {
 }
 
 impl RunFinish<'_> {
-    pub async fn run(mut self, delivery: RunDelivery<'_>) -> Result<RunEnd, String> {
+    pub async fn run(mut self, mut delivery: RunDelivery<'_>) -> Result<RunEnd, String> {
         let (launcher, console) = (self.launcher, &self.launcher.fleet.console);
         let omitted = launcher.hosts_without_part();
         omitted.iter().for_each(|slot| self.supervisor.omit(*slot));
@@ -56,7 +56,7 @@ impl RunFinish<'_> {
         let has_failures = self.end == RunEnd::Failed || self.supervisor.has_failed_tasks();
         let mut advice = has_failures.then(|| format!("to see the tasks: standin tasks --job {id}"));
         let mut flaw = delivery.is_outdated.then_some("an input has changed");
-        let collected = match delivery.map {
+        let collected = match &mut delivery.map {
             Some(map) => {
                 let collected =
                     launcher.collect_records(map, &self.end, self.entry.as_ref().map(OpenEntry::dir)).await;
@@ -88,16 +88,30 @@ impl RunFinish<'_> {
         };
         let delivered = collected.and(printed).and(fetched);
         console.summarize(self.supervisor.summary(&self.end, advice), None);
-        self.clean_up(delivered.is_ok() && written.is_ok(), delivered == Ok(true), flaw).await;
+        let (is_delivered, mut has_doubts) = (delivered.is_ok() && written.is_ok(), false);
+        if let Some(map) =
+            delivery.map.filter(|_| self.end == RunEnd::Finished && is_delivered && flaw.is_none())
+        {
+            self.entry.as_ref().inspect(|entry| map.record_success(entry.dir()));
+            has_doubts = launcher.has_doubts().await;
+        }
+        self.clean_up(is_delivered, delivered == Ok(true), flaw, has_doubts).await;
         delivered.map(|_| self.end)
     }
 
     /// `has_all_files` says that every host has delivered its output files. A `flaw` of the output keeps the job
-    /// open for a correction.
-    async fn clean_up(&mut self, is_delivered: bool, has_all_files: bool, flaw: Option<&str>) {
+    /// open for a correction. With `has_doubts`, the run has succeeded, and the job stays only for a resume.
+    async fn clean_up(
+        &mut self,
+        is_delivered: bool,
+        has_all_files: bool,
+        flaw: Option<&str>,
+        has_doubts: bool,
+    ) {
         let (launcher, console) = (self.launcher, &self.launcher.fleet.console);
         let reason_to_keep = self.supervisor.reason_to_keep(has_all_files);
-        let reason_to_keep = reason_to_keep.or_else(|| flaw.map(Into::into));
+        let reason_to_keep =
+            reason_to_keep.or_else(|| flaw.or(has_doubts.then_some(KEPT_FOR_REDO)).map(Into::into));
         let cleanup = match launcher.followed.cleanup(&self.end, is_delivered, reason_to_keep.is_none()) {
             RunCleanup::Keep(_) if launcher.start == RunStart::NewJob && !launcher.may_have_data().await => {
                 RunCleanup::Delete

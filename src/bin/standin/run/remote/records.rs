@@ -49,6 +49,13 @@ impl Fleet {
 }
 
 impl HostLauncher {
+    /// Whether a process of a map has advised `--redo`.
+    pub(super) async fn has_doubts(&self) -> bool {
+        let script = |_| HostScript::of(["has_doubts"]);
+        let replies = self.fleet.request(&self.followed.id, &self.reachable(), script).await;
+        replies.iter().flatten().flatten().any(|reply| reply == "doubts")
+    }
+
     /// Returns `None` if the host does not hold the job.
     async fn open_records(
         &self,
@@ -73,7 +80,8 @@ impl HostLauncher {
     /// Delivers results while the job runs. It is cancel safe, and returns only if the output cannot be written.
     ///
     /// Failures are left to [`Self::collect_records`], because a host may still have those of an earlier run.
-    pub(super) async fn follow_records(&self, delivery: &mut Delivery) -> String {
+    /// Until then, they are only recorded in the job's `entry` on this machine.
+    pub(super) async fn follow_records(&self, delivery: &mut Delivery, entry: Option<&Path>) -> String {
         let (mut slot, mut idle_timeout) = (0, IDLE_TIMEOUTS.0);
         loop {
             let is_attached = |host: &HostSlot| host.is_reachable && host.has_attached;
@@ -91,6 +99,10 @@ impl HostLauncher {
                         }
                         // The next connection tells its host what has arrived.
                         ResultRecord::Piece { .. } | ResultRecord::End => break,
+                        ResultRecord::Failure(index) => {
+                            entry.inspect(|dir| delivery.record_failure(dir, index));
+                            continue;
+                        }
                         _ if heard.elapsed() >= idle_timeout => {
                             idle_timeout = (idle_timeout * 2).min(IDLE_TIMEOUTS.1);
                             break;

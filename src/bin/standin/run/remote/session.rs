@@ -126,11 +126,17 @@ impl Fleet {
             plan::check_discard(&job.origin, &program.wanted(RunIntent::Run))
                 .map_err(|why| format!("nothing was started: {why}"))?;
         }
+        let has_job = surveys.iter().flatten().any(|host| host.job.is_some());
         let endings = self.end_jobs(&HostCommand::Discard { starts_job: true }, None, surveys).await;
         let results = endings.iter().flat_map(|ending| &ending.slots).map(|slot| (*slot, &surveys[*slot]));
         self.expect_all("nothing was started, because the old job cannot be deleted", results)?;
         if !endings.is_empty() {
             *surveys = self.survey().await;
+        }
+        if program.is_map && !has_job {
+            self.console.notify(
+                "--discard has deleted nothing, because no job with this list or a similar one is kept",
+            );
         }
         Ok(())
     }
@@ -439,7 +445,7 @@ impl HostLauncher {
         }
         let records = async {
             let Some(map) = &mut delivery.map else { return std::future::pending().await };
-            self.follow_records(map).await
+            self.follow_records(map, entry.as_ref().map(|entry| entry.dir())).await
         };
         let has_rescue =
             order.intent == RunIntent::Rescue || surveys.iter().flatten().any(|host| host.has_rescue);

@@ -75,6 +75,9 @@ find_changed_input() {
     [ -z "$change" ] || reply changed "$change"
 }
 
+# Says whether the process of `standin map` has advised --redo.
+has_doubts() { if is_ours && [ -e "$dir/data/standin-map/doubts" ]; then reply doubts; fi; }
+
 # send_data OFFSET: sends the data directory of a stopped process as a tar archive, without its first bytes.
 send_data() {
     { is_ours && ! is_running && [ -d "$dir/data" ]; } || fail "the job's data was removed, or is in use"
