@@ -6,12 +6,14 @@ import os
 import stat
 import sys
 import time
+import types
 from collections.abc import Iterator
+from typing import Any
 
 #: The number of files that are remembered for one attempt.
 _MAX_FILES = 10_000
 _WRITING = os.O_WRONLY | os.O_RDWR
-_EVENTS = frozenset({"open", "os.listdir", "os.scandir", "glob.glob", "pathlib.Path.glob"})
+_EVENTS = frozenset({"open", "sqlite3.connect", "os.listdir", "os.scandir", "glob.glob", "pathlib.Path.glob"})
 _SYSTEM = ("/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/usr/")
 
 
@@ -74,6 +76,8 @@ def _on_event(event: str, arguments: tuple[object, ...]) -> None:
         return
     if event == "open":
         files.add(arguments[0], flags if isinstance(flags := arguments[2], int) else _WRITING)
+    elif event == "sqlite3.connect":
+        files.add(arguments[0], os.O_RDONLY)
     elif not files.has_directories:
         return
     elif event == "glob.glob" and isinstance(pattern := arguments[0], (str, bytes)):
@@ -85,9 +89,31 @@ def _on_event(event: str, arguments: tuple[object, ...]) -> None:
         files.add(arguments[0] or ".", os.O_RDONLY)
 
 
+def _watch_expanded_paths() -> None:
+    """Native readers raise no event, but libraries such as pandas, pyarrow and Polars first expand a `~` in the path.
+
+    The function keeps its identity, because the script may have imported it, and `pickle` must still find it.
+    """
+    function: Any = os.path.expanduser
+    original = types.FunctionType(function.__code__, function.__globals__)
+
+    def expand(path: object) -> object:
+        expanded = original(path)
+        # A directory counts only if it is listed.
+        if (files := current) is not None and os.path.isfile(expanded):
+            files.add(expanded, os.O_RDONLY)
+        return expanded
+
+    def forward(path: object, *, _expand: Any = None) -> object:
+        return _expand(path)
+
+    function.__code__, function.__kwdefaults__ = forward.__code__, {"_expand": expand}
+
+
 @functools.cache
 def _install_hook() -> None:
     sys.addaudithook(_on_event)
+    _watch_expanded_paths()
 
 
 @contextlib.contextmanager

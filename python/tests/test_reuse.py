@@ -6,10 +6,12 @@ import json
 import os
 import random
 import signal
+import sqlite3
 import sys
 import textwrap
 from typing import Any
 
+import pyarrow.parquet
 import pytest
 from harness import Cluster, Process, Site, seeds, wait_until
 
@@ -299,6 +301,35 @@ def test_a_task_depends_on_the_files_that_it_opens_but_not_on_its_output_or_on_h
     (site.root / "fixed").mkdir()
     assert run(3, "data/.token", "out-0") == ("[1, 1, 1]\n", ["2"])
     assert run(3, "data/1.txt", "data/2.txt") == ("[1, 20, 20]\n", ["1", "2"])
+
+
+def test_a_task_depends_on_the_files_that_pyarrow_and_sqlite_read(site: Site) -> None:
+    site.write("""
+        import contextlib, sqlite3, pyarrow.parquet
+        def load(name):
+            log("runs", name)
+            with contextlib.closing(sqlite3.connect(f"{name}.db")) as database:
+                (number,) = database.execute("select n from t").fetchone()
+            return number + pyarrow.parquet.read_table(f"{name}.parquet")["n"][0].as_py()
+        with standin.Job() as job:
+            print(job.map(load, "abc"))
+        sys.exit(3)
+        """)
+
+    def write_database(name: str, number: int) -> None:
+        with contextlib.closing(sqlite3.connect(site.root / f"{name}.db")) as database:
+            database.executescript(f"drop table if exists t; create table t as select {number} as n")
+
+    def write_table(name: str, number: int) -> None:
+        pyarrow.parquet.write_table(pyarrow.table({"n": [number]}), site.root / f"{name}.parquet")
+
+    for name in "abc":
+        write_database(name, 1)
+        write_table(name, 10)
+    assert (site.python().exits(3), take_runs(site)) == ("[11, 11, 11]\n", ["a", "b", "c"])
+    write_database("a", 2)
+    write_table("b", 20)
+    assert (site.python().exits(3), take_runs(site)) == ("[12, 21, 11]\n", ["a", "b"])
 
 
 def test_files_are_found_in_objects_long_lists_and_code_and_an_exit_with_an_error_keeps_the_work(site: Site) -> None:
