@@ -21,6 +21,8 @@ from ._definitions import DEFINITION_TYPES
 T_co = TypeVar("T_co", covariant=True)
 
 _pickled: contextvars.ContextVar["list[Stored[Any]] | None"] = contextvars.ContextVar("handles", default=None)
+#: The number of handles that this process has created or received.
+created = 0
 
 
 class Stored(Generic[T_co]):
@@ -35,6 +37,8 @@ class Stored(Generic[T_co]):
 
     def __init__(self, location: bytes, token: bytes, nbytes: int, definitions: Mapping[str, Any], /) -> None:
         """Only `store` creates handles. Stored pickles contain these arguments."""
+        global created
+        created += 1
         self._location = location
         #: Random bytes that follow the value's pickle. Another job can have a different value at the same location.
         self._token = token

@@ -18,12 +18,15 @@ from ._computation import Computation
 from ._definitions import is_importable, namesakes
 from ._errors import JobError, TaskFailed
 from ._handles import Stored, handles_in, locations, pickled_handles, to_fetch
+from ._interactive import InteractiveSession
 from ._keys import KeyMaker, lambda_outline
+from ._ledger import mark_work
 from ._modules import LocalModules
+from ._notebook import after_each_cell
 from ._options import StageOptions, check_function, checked_count, stage_call, variable_names
 from ._peer import ResponseStream
 from ._scopes import Break, OpenSteps, Step, refusing_changes, write_value
-from ._session import Session
+from ._session import Session, StagePlace
 from ._stage_file import StageWriter, TaskEnvironment, anonymous_file
 
 if TYPE_CHECKING:
@@ -38,6 +41,7 @@ _FOR_STAGE = "for_stage"
 _ONCE_NOTE = "a value from `once` stays as it was"
 # The sources are read as early as possible, because the user may edit them while the script runs.
 LocalModules()
+after_each_cell(LocalModules)
 
 
 def _name_of(function: object) -> str:
@@ -119,7 +123,9 @@ class Results(Generic[R]):
         inputs: list[Any],
         definitions: _values.Definitions,
         on_success: Callable[[], None],
+        work_marks: str | None = None,
     ) -> None:
+        self._work_marks = work_marks
         self._on_success = on_success
         self._missing = len(inputs)
         self._responses = responses
@@ -135,6 +141,8 @@ class Results(Generic[R]):
         kind, index, body = next(self._responses)
         if kind == _frames.FAILURE:
             return index, _failures.decode(index, self._inputs[index], body, self._definitions)
+        # No worker has seen a reused result.
+        mark_work(self._work_marks, index)
         self._missing -= 1
         if self._missing == 0:
             self._on_success()
@@ -169,10 +177,11 @@ class Job:
     arguments and its directory identify that work. The setting `data-dir` alone selects another place, which is never
     deleted.
 
-    In a notebook, the cell that starts the first stage identifies the work, with that stage's name and most of its
-    inputs. The work is deleted when the cell that finishes the job succeeds, which also unsets `STANDIN_RESUME` and
-    `STANDIN_REDO`. A job that is still open ends when that cell starts another, or when the kernel exits. It is then
-    kept if a stage is incomplete, or if the kernel's last cell has failed.
+    In a notebook, a stage continues the kept work of its name and inputs in the same directory. The work of a complete
+    stage or of other code must be from the same cell. When the cell that finishes the job succeeds, the results that
+    the job has used are deleted, and any others are kept for a week. A job that is still open ends when another one
+    starts with one of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or if the
+    kernel's last cell has failed. `STANDIN_RESUME` and `STANDIN_REDO` apply to the next cell that starts a stage.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
@@ -193,7 +202,8 @@ class Job:
         self._is_writer: bool | None = None
         self._ignored = variable_names(ignore)
         LocalModules()
-        self._session = _session or Session(is_positional=False, is_verbose=verbose)
+        kind = InteractiveSession if _process.is_interactive() else Session
+        self._session = _session or kind(is_positional=False, is_verbose=verbose)
         self._variables = dict(os.environ)
         self._classes: dict[str, type] = {}
         self._is_in_block = False
@@ -203,7 +213,7 @@ class Job:
     def __reduce__(self) -> NoReturn:
         raise TypeError("a task cannot use the job; start all stages from the script")
 
-    def _environment(self, modules: LocalModules, computation: Computation, stage: str) -> TaskEnvironment:
+    def _environment(self, modules: LocalModules, computation: Computation, stage: StagePlace) -> TaskEnvironment:
         names = self._variables.keys() | os.environ.keys()
         changed = {name: os.environ.get(name) for name in names if os.environ.get(name) != self._variables.get(name)}
         is_declared, has_managers = not self._session.is_positional, "multiprocessing.managers" in sys.modules
@@ -216,10 +226,11 @@ class Job:
             modules=modules.sources,
             is_declared=is_declared,
             module_values=computation.module_values,
-            stage=stage,
+            stage=stage.name,
             # The tasks of earlier releases have had to call `basicConfig`, which does nothing if there is a handler.
             loggers=_logging.describe(modules.sources) if is_declared else [],
             manager_key=bytes(sys.modules["multiprocessing"].current_process().authkey) if has_managers else None,
+            work_marks=stage.marks,
         )
 
     def _describe(self, computation: Computation, function: object, inputs: int) -> dict[str, object]:
@@ -284,14 +295,16 @@ class Job:
             if setup and call["setup"] == _FOR_STAGE:
                 self._note_setup_for_stage(setup)
             _add_code(computation, writer, modules, session.is_positional)
-            call["computation"] = self._describe(computation, function, len(items))
-            writer.finish(self._environment(modules, computation, name))
-            responses = self._steps.request(session.peer(name, keys), {"stage": call}, file)
+            described = self._describe(computation, function, len(items))
+            place = session.place(name, described, keys, self._steps.is_in_scope)
+            call["computation"] = described | {"resumes": place.resumes}
+            writer.finish(self._environment(modules, computation, place))
+            responses = self._steps.request(place.peer, {"stage": call}, file)
         if self._steps.is_in_scope:
             # Only the scope must be complete, because this process may skip its stages.
             return Results(responses, items, definitions, lambda: None)
-        session.note_start(name, responses)
-        return Results(responses, items, definitions, lambda: session.note_success(name))
+        session.note_start(place, responses)
+        return Results(responses, items, definitions, lambda: session.note_success(place), place.marks)
 
     def results(self, function: Callable[[T], R], inputs: Iterable[T], **options: "Unpack[StageOptions]") -> Results[R]:
         """Like `map`, but yields the outcomes as the tasks finish, and continues after a failure."""
@@ -439,7 +452,6 @@ class Job:
     ) -> Any:
         """`state` has the first state of a loop, and is empty for a scope."""
         name, session, is_outermost = given_name or _name_of(function), self._session, not self._steps.is_in_scope
-        peer = session.peer(name)
         with open(os.devnull, "wb") as nowhere:
             writer = StageWriter(nowhere)
             definitions = writer.find_definitions((function, state, self._setup))
@@ -456,19 +468,22 @@ class Job:
 
         computation = compute()
         step = refusing_changes(make_step(definitions), name, computation, compute)
-        call: dict[str, object] = {"name": name, "computation": self._describe(computation, function, inputs=0)}
+        described = self._describe(computation, function, inputs=0)
+        place = session.place(name, described, [""], self._steps.is_in_scope)
+        mark_work(place.marks, 0)
+        call: dict[str, object] = {"name": name, "computation": described | {"resumes": place.resumes}}
         if session.is_positional:
             call["bindings"] = bindings_check(name, functools.partial(function, *state))
         with self._steps.claim():
             with anonymous_file() as file:
                 call["initial"] = write_value(file, state[0], definitions) if state else None
-                responses = self._steps.request(peer, {"scope": call}, file)
+                responses = self._steps.request(place.peer, {"scope": call}, file)
             if is_outermost:
-                session.note_start(name, responses)
+                session.note_start(place, responses)
             with contextlib.closing(responses):
-                data = self._steps.serve(peer, responses, step, definitions)
+                data = self._steps.serve(place.peer, responses, step, definitions)
         if is_outermost:
-            session.note_success(name)
+            session.note_success(place)
         return _decode(f"the result of {name}", data, definitions)
 
     def revise(self, revision: int) -> None:

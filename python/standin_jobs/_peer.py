@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import BinaryIO
 
 from . import _frames, _process
@@ -63,10 +63,10 @@ def _socket_pair() -> tuple[socket.socket, socket.socket]:
 
 
 class Peer:
-    def __init__(self, keep: str | None = None, is_restart: bool = False, is_verbose: bool = False) -> None:
+    def __init__(self, keep: str | None, variables: Mapping[str, str], is_verbose: bool) -> None:
         """Returns when the job has started. Without settings, `keep` selects the directory that keeps the job."""
         self._keep = keep
-        self._is_restart = is_restart
+        self._variables = variables
         self._is_verbose = is_verbose
         #: Whether the job has only this process, and the directory that the peer has chosen for it.
         self.is_alone = False
@@ -97,15 +97,14 @@ class Peer:
             options.append(f"--keep={options[2]}\n{os.getcwd()}\n{self._keep}")
         if self._is_verbose:
             options.append("--verbose")
-        variables = {
-            name: value for name, value in os.environ.items() if not self._is_restart or name != "STANDIN_REDO"
-        }
         self._control.sendall(_GREETING)
         # Ctrl-C in a notebook signals the whole group.
         is_apart = _process.is_interactive()
         with theirs:
             command = [command_path(), "python-peer", *options, "--", *worker]
-            self._child = subprocess.Popen(command, stdin=theirs.fileno(), env=variables, start_new_session=is_apart)
+            self._child = subprocess.Popen(
+                command, stdin=theirs.fileno(), env=self._variables, start_new_session=is_apart
+            )
         try:
             with self._control.makefile("rb") as source:
                 frame = _frames.read(source)

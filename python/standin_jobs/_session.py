@@ -1,23 +1,38 @@
-"""The peer of one `Job` or `start`: when it starts, when it starts again, and what becomes of its directory."""
+"""The peer of one `Job` or `start`, and what becomes of its directory."""
 
 import atexit
 import os
-import threading
-import weakref
-from collections.abc import Iterable
-from pathlib import Path
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
 
 from . import _process, _task
 from ._ending import has_crashed, watch_script
 from ._errors import REFUSED_STATUS, JobError
 from ._kept import KeptJob
-from ._notebook import FirstStage, has_last_cell_failed
+from ._ledger import LedgerEntry
+from ._notebook import has_last_cell_failed
 from ._peer import Peer, ResponseStream
 from ._settings import job_locations
 
 #: The locations of the jobs that this interpreter has started, however their blocks have ended.
 _started: set[str] = set()
-_sessions: "weakref.WeakSet[Session]" = weakref.WeakSet()
+
+
+@dataclass
+class StagePlace:
+    """Where a stage, a scope or a loop runs."""
+
+    name: str
+    peer: Peer
+    #: Whether it takes the results of other code, whatever the peer's settings say.
+    resumes: bool = False
+    #: Only a notebook's job without settings has one, outside of scopes.
+    entry: LedgerEntry | None = None
+
+    @property
+    def marks(self) -> str | None:
+        return self.entry.marks if self.entry else None
 
 
 class Session:
@@ -32,105 +47,70 @@ class Session:
         watch_script()
         self.is_positional = is_positional
         self._is_verbose = is_verbose
-        self._is_lazy = _process.is_interactive() and not is_positional
         self._locations = job_locations()
-        if self._locations & _started and not self._is_lazy:
-            entry = "standin.start()" if is_positional else "standin.Job()"
-            raise JobError(
-                f"this interpreter has already started the job, and a second `{'start' if is_positional else 'Job'}` "
-                f"would give the stored results of its stages to other ones. Use one `with {entry} as job` block for "
-                "all stages, and pass `job` to the code that needs it. To resume the job, run the script again, or "
-                "restart the notebook's kernel",
-                REFUSED_STATUS,
-            )
-        self._mutex = threading.RLock()
         self._peer: Peer | None = None
         self._kept: KeptJob | None = None
-        self._first_stage: FirstStage | None = None
-        #: The variables that the user has set to resume this job. In a kernel, they would apply to all later ones.
-        self._resume_variables: list[str] = []
-        self._is_closed = False
-        #: The stages of the current run that are not complete, by their names, and the requests that are not closed.
+        #: The names of the current run's stages that are not complete.
         self._incomplete: list[str] = []
-        self._streams: weakref.WeakSet[ResponseStream] = weakref.WeakSet()
-        # An interactive session has no script, so its first stage tells its jobs apart.
-        if self._is_lazy:
-            _sessions.add(self)
-        else:
-            self._start()
+        self._open()
 
-    def _start(self) -> Peer:
-        keep = None if self.is_positional else self._first_stage.key if self._first_stage else "\n"
-        self._peer = Peer(keep, is_restart=self._peer is not None, is_verbose=self._is_verbose)
+    def _open(self) -> None:
+        if self._locations & _started:
+            entry = "start" if self.is_positional else "Job"
+            raise JobError(
+                f"this interpreter has already started the job, and a second `{entry}` would give the stored results "
+                f"of its stages to other ones. Use one `with standin.{entry}() as job` block for all stages, and pass "
+                "`job` to the code that needs it. To resume the job, run the script again, or restart the notebook's "
+                "kernel",
+                REFUSED_STATUS,
+            )
+        if directory := self._start(None if self.is_positional else "\n", os.environ).directory:
+            self._kept = KeptJob(directory)
+
+    def _start(self, keep: str | None, variables: Mapping[str, str]) -> Peer:
+        self._peer = Peer(keep, variables, self._is_verbose)
         atexit.unregister(self._close_at_exit)
         atexit.register(self._close_at_exit)
         self._incomplete = []
-        if self._peer.directory:
-            self._kept = KeptJob(self._peer.directory)
-            if self._first_stage:
-                self._first_stage.record(self._peer.directory)
-                self._resume_variables = [name for name in ("STANDIN_RESUME", "STANDIN_REDO") if name in os.environ]
-        else:
+        if not self._peer.directory:
             _started.update(self._locations)
         return self._peer
 
-    def _is_idle(self) -> bool:
-        return self.is_open() and all(it.is_closed for it in self._streams)
+    def peer(self) -> Peer:
+        assert self._peer
+        self._peer.check()
+        return self._peer
 
-    @staticmethod
-    def _vacate(directory: Path) -> None:
-        """The user has opened a job again, so the earlier one ends. The new one continues it, unless it is complete."""
-        for session in list(_sessions):
-            if session._kept and session._peer and Path(session._peer.directory) == directory and session._is_idle():
-                kept, session._kept = session._kept, None
-                session.close(has_succeeded=False)
-                kept.hand_over()
+    def place(self, name: str, computation: Mapping[str, Any], keys: Iterable[str], is_in_scope: bool) -> StagePlace:
+        """`keys` are those of the stage's inputs."""
+        return StagePlace(name, self.peer())
 
-    def peer(self, stage: str = "", input_keys: Iterable[str] = ()) -> Peer:
-        """The peer for a stage with this name and these inputs, or for another call."""
-        with self._mutex:
-            if self._peer is None:
-                if self._is_closed:
-                    raise JobError("the job has ended in this process; make all calls inside its `with` block")
-                self._first_stage = FirstStage(stage, input_keys)
-                self._first_stage.choose_job(self._vacate)
-                return self._start()
-            # Only a new run reuses results, so the repetition of an interrupted cell begins one.
-            is_repeated = self._is_lazy and self._peer.is_alone and stage in self._incomplete
-            if is_repeated and self._is_idle():
-                self._peer.close()
-                if self._kept:
-                    self._kept.release()
-                return self._start()
-            self._peer.check()
-            return self._peer
-
-    def note_start(self, stage: str, responses: ResponseStream) -> None:
-        self._incomplete.append(stage)
-        self._streams.add(responses)
+    def note_start(self, stage: StagePlace, responses: ResponseStream) -> None:
+        self._incomplete.append(stage.name)
         if self._kept:
-            self._kept.note_start(stage)
+            self._kept.note_start(stage.name)
 
-    def note_success(self, stage: str) -> None:
-        self._incomplete.remove(stage)
-        if self._kept and stage not in self._incomplete:
-            self._kept.note_success(stage)
+    def note_success(self, stage: StagePlace) -> None:
+        self._incomplete.remove(stage.name)
+        if self._kept and stage.name not in self._incomplete:
+            self._kept.note_success(stage.name)
 
     def is_open(self) -> bool:
         return self._peer is not None and not self._peer.is_closing()
 
     def close(self, has_succeeded: bool) -> None:
-        self._is_closed = True
-        while has_succeeded and self._resume_variables:
-            os.environ.pop(self._resume_variables.pop(), None)
         try:
             if self._peer:
                 self._peer.close()
         finally:
-            if kept := self._kept:
-                self._kept = None
-                kept.end(has_succeeded)
+            self._end_kept(has_succeeded)
             atexit.unregister(self._close_at_exit)
+
+    def _end_kept(self, has_succeeded: bool) -> None:
+        kept, self._kept = self._kept, None
+        if kept:
+            has_finished = kept.has_finished()
+            kept.end(has_succeeded and (not kept.has_incomplete_stage() if has_finished is None else has_finished))
 
     def _close_at_exit(self) -> None:
         self.close(not (has_crashed() or has_last_cell_failed() or (self._peer and self._peer.signals.received)))

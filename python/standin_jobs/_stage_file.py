@@ -75,6 +75,8 @@ class TaskEnvironment:
     loggers: list[LoggerSetup]
     #: The secret with which the proxies of a `multiprocessing.Manager` connect to it.
     manager_key: bytes | None
+    #: The file in which a notebook's job notes the tasks that have a result or progress.
+    work_marks: str | None
 
 
 @dataclass

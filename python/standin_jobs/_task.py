@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, BinaryIO, TypeVar, overload
 
 from . import _frames, _process, _reads, _values
@@ -58,7 +58,10 @@ class Attempt:
         definitions: _values.Definitions,
         progress: bytes,
         watches_files: bool,
+        note_work: Callable[[], None],
     ) -> None:
+        #: Called before a result or progress is sent.
+        self.note_work = note_work
         self._link = link
         self._watches_files = watches_files
         #: The handles whose values exist only once this attempt has succeeded.
@@ -169,6 +172,7 @@ def save(progress: object, *, force: bool = False) -> None:
             )
         attempt.progress = data
         attempt.report_opened_files()
+        attempt.note_work()
         _frames.write(attempt.output, _frames.PROGRESS, attempt.progress)
         attempt.schedule_next_save(started)
     if must_stop:

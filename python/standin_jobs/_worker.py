@@ -4,6 +4,7 @@ import _signal  # type: ignore[import-not-found]
 import atexit
 import contextlib
 import faulthandler
+import functools
 import gc
 import multiprocessing
 import os
@@ -19,6 +20,7 @@ from . import _caches, _failures, _frames, _logging, _process, _reads, _task
 from ._errors import Permanent
 from ._forks import STOP_SIGNALS, on_fork
 from ._leaks import LeakWatch, has_left_work, is_ordinary
+from ._ledger import mark_work
 from ._module_values import VariableChecker, describe_differences
 from ._modules import SourceFinder
 from ._open_files import OpenFiles
@@ -124,8 +126,9 @@ class _Stage:
 
     def run(self, index: int, progress: bytes, link: socket.socket, output: BinaryIO) -> tuple[bytes, bytes]:
         """Returns the kind and the body of the answer."""
+        note_work = functools.partial(mark_work, self.reader.environment.work_marks, index)
         _task.current = attempt = _task.Attempt(
-            link, output, self._definitions, progress, watches_files=self.reader.environment.is_declared
+            link, output, self._definitions, progress, self.reader.environment.is_declared, note_work
         )
         try:
             os.chdir(self.reader.environment.directory)
@@ -136,6 +139,7 @@ class _Stage:
                 _files.flush()
                 attempt.report_opened_files()
             answer = _frames.RESULT, _task.encode(result, self._definitions, "result")
+            attempt.note_work()
         except BaseException as error:
             answer = self._describe_failure(error)
             self.is_spent = self._function is None or not is_ordinary(error) or has_left_work()

@@ -1,16 +1,29 @@
 """What the cells of a notebook keep, reuse and delete. Each kernel is a process with an IPython shell."""
 
+import os
+import time
+
 import pytest
 from harness import Process, Site
 from test_reuse import kept_jobs, take_runs
 
 pytest.importorskip("IPython", reason="the tested release needs Python 3.11")
 
+KERNEL = """
+import sys
+from IPython.core.interactiveshell import InteractiveShell
+sys.ps1, shell, stdout, sys.stdout = "In: ", InteractiveShell.instance(), sys.stdout, sys.stderr
+results = [shell.run_cell(cell, cell_id=cell.partition("# ")[2]) for cell in {cells!r}]
+print(*(int(result.success) for result in results), sep="", file=stdout)
+"""
 SETUP = """
-import os, joblib, standin_jobs as standin
+import os, time, joblib, standin_jobs as standin
 from standin_jobs.joblib import Backend
 def fit(n):
-    assert n != 3 or os.path.exists("fixed")
+    if n == 3 and not os.path.exists("fixed"):
+        # The previous result may still be settling, and the end of the job would void it.
+        time.sleep(0.3)
+        raise ValueError
     with open("runs", "a") as file:
         file.write(f"{n}\\n")
     return n
@@ -24,23 +37,19 @@ BLOCK = "with standin.Job() as job: " + STAGE
 
 def kernel(site: Site, *cells: str) -> Process:
     """Runs all cells, even after a failure, and prints which have succeeded. A final comment is a cell's id."""
-    process = site.run(f"""
-        from IPython.core.interactiveshell import InteractiveShell
-        sys.ps1, shell, stdout, sys.stdout = "In: ", InteractiveShell.instance(), sys.stdout, sys.stderr
-        results = [shell.run_cell(cell, cell_id=cell.partition("# ")[2]) for cell in {[SETUP, *cells]!r}]
-        print(*(int(result.success) for result in results), sep="", file=stdout)
-    """)
+    (site.root / "job.py").write_text(KERNEL.format(cells=[SETUP, *cells]))
+    process = site.python()
     process.exits(0)
     return process
 
 
-@pytest.mark.parametrize(("other", "runs"), [("[0]", ["0"]), ("[7, 8]", ["7", "8"])])
+@pytest.mark.parametrize(("other", "runs"), [("[0]", []), ("[7, 8]", ["7", "8"])])
 def test_the_success_of_a_trial_or_of_other_inputs_leaves_a_failed_job(site: Site, other: str, runs: list[str]) -> None:
     assert kernel(site, BLOCK.format("range(4)")).out == "10\n"
     assert take_runs(site) == ["0", "1", "2"]
     site.touch("fixed")
-    second = kernel(site, BLOCK.format(other), BLOCK.format("range(1, 5)"))
-    assert (second.out, "this is a new job" in second.err) == ("111\n", True)
+    second = kernel(site, BLOCK.format(other), BLOCK.format("range(5)"))
+    assert (second.out, "this is a new job" in second.err) == ("111\n", bool(runs))
     assert (take_runs(site), kept_jobs(site)) == (sorted(["3", "4", *runs]), [])
 
 
@@ -82,8 +91,92 @@ def test_complete_work_is_computed_again_although_an_earlier_cell_has_failed(sit
     assert (take_runs(site), (site.root / "jobs").read_text(), kept_jobs(site)) == (["1"] * 3, "1", [])
 
 
-def test_the_variables_for_a_resume_apply_until_a_job_has_succeeded(site: Site) -> None:
+def test_the_variables_for_a_resume_are_unset_by_the_cell_that_uses_them(site: Site) -> None:
     variables = ["%env STANDIN_REDO=load", "%env STANDIN_RESUME=true"]
     check = "assert not {'STANDIN_REDO', 'STANDIN_RESUME'} & os.environ.keys()"
     assert kernel(site, *variables, BLOCK.format("[1]"), check).out == "11111\n"
     assert (take_runs(site), kept_jobs(site)) == (["1"], [])
+
+
+def scaled(factor: str) -> str:
+    """A cell that defines `work`, which logs and fails as `fit` does."""
+    return f"def work(n): return fit(n) * {factor}"
+
+
+WORK = "job.map(work, {}, attempts=1, concurrency=1)"
+WORK_BLOCK = "with standin.Job() as job: job.map(load, [1, 2]); " + WORK
+
+
+@pytest.mark.parametrize("trial", [["N = 1"], [scaled("2")], [scaled("N"), "inputs = [0, 1]"]])
+def test_successful_trials_delete_only_the_work_that_they_have_used(site: Site, trial: list[str]) -> None:
+    original, block = ["N, inputs = 100, range(4)", scaled("N")], WORK_BLOCK.format("inputs")
+    assert kernel(site, *original, block).out == "1110\n"
+    site.touch("fixed")
+    first = kernel(site, *original, *trial, block)
+    assert "0" not in first.out
+    assert "has not used some earlier work of work, which is kept for a week" in first.err
+    # Nothing that a success has delivered returns in its repetition, which leaves no further directory.
+    take_runs(site)
+    second = kernel(site, *original, *trial, block)
+    assert ("reused" in second.err, take_runs(site)[:2], len(kept_jobs(site))) == (False, ["0", "1"], 1)
+    last = kernel(site, *original, block)
+    assert (last.out, "load:" in last.err, "work: 3 reused" in last.err) == ("1111\n", False, True)
+    assert take_runs(site) == ["3"]
+
+
+def test_work_that_is_set_aside_is_deleted_after_a_week(site: Site) -> None:
+    kernel(site, BLOCK.format("range(4)"), BLOCK.format("[0]"))
+    (mark,) = site.root.glob(".local/state/standin/python-*/standin-map/set-aside")
+    for days, kept in [(6.9, 1), (7.1, 0)]:
+        os.utime(mark, (0, time.time() - days * 24 * 3600))
+        kernel(site, BLOCK.format("[9]"))
+        assert len(kept_jobs(site)) == kept
+
+
+def test_saved_progress_outlasts_a_trial(site: Site) -> None:
+    train = "def work(n): print(standin.restore(0)); standin.save(5); return fit(n) * N"
+    block = WORK_BLOCK.format("[3]")
+    assert kernel(site, train, "N = 100", block).out.split() == ["0", "1110"]
+    site.touch("fixed")
+    assert kernel(site, train, "N = 1", block, "N = 100", block).out.split() == ["0", "5", "111111"]
+
+
+def test_an_open_job_keeps_an_interrupted_stage_despite_a_trial_in_another_cell(site: Site) -> None:
+    kernel(site, OPEN, STAGE.format("range(4)") + "  # full", STAGE.format("[7]") + "  # trial")
+    site.touch("fixed")
+    kernel(site, OPEN, STAGE.format("range(4)") + "  # pasted")
+    assert (take_runs(site), kept_jobs(site)) == (["0", "1", "2", "3", "7"], [])
+
+
+def test_each_job_of_a_loop_finds_its_own_work(site: Site) -> None:
+    loop = "for N in range(3):\n    " + WORK_BLOCK.format("[1]").replace("job.map(load, [1, 2]); ", "")
+    kernel(site, scaled("N"), loop + "\ntypo")
+    assert (take_runs(site), len(kept_jobs(site))) == (["1"] * 3, 3)
+    kernel(site, scaled("N"), loop.replace("range(3)", "[2, 0, 1]"))
+    assert (take_runs(site), kept_jobs(site)) == ([], [])
+
+
+def test_a_job_with_handles_stays_in_its_directory(site: Site) -> None:
+    kernel(site, BLOCK.format("range(4)"))
+    site.touch("fixed")
+    cells = [OPEN, "five = job.once(lambda: standin.store(5))", STAGE.format("range(4)"), "assert job.fetch(five) == 5"]
+    assert (kernel(site, *cells).out, len(kept_jobs(site))) == ("11111\n", 1)
+
+
+def test_a_resume_and_a_redo_apply_to_one_cell_of_an_open_job(site: Site) -> None:
+    def check(expected: list[int]) -> str:
+        return f"assert {WORK.format('range(1, 4)')} == {expected}"
+
+    cells = [OPEN, scaled("1"), check([]), "open('fixed', 'w')", scaled("10"), "%env STANDIN_RESUME=true"]
+    cells += [check([1, 2, 30]), "os.remove('fixed')", scaled("100"), check([]), "open('fixed', 'w')"]
+    cells += [scaled("1000"), check([1000, 2000, 3000])]
+    redo = ["%env STANDIN_REDO=work", "open('runs', 'w')", check([1000, 2000, 3000])]
+    assert kernel(site, *cells, *redo).out == "11101111110111111\n"
+    assert take_runs(site) == ["1", "2", "3"]
+
+
+def test_tasks_get_a_module_as_the_kernel_has_imported_it(site: Site) -> None:
+    (site.root / "helper.py").write_text("def value(_): return 1")
+    edit = "open('helper.py', 'w').write('def value(_): return 22')"
+    block = "with standin.Job() as job: assert job.map(helper.value, [0]) == [1]"
+    assert kernel(site, "import helper", edit, block).out == "1111\n"

@@ -95,6 +95,8 @@ struct ComputationCall {
     code: BTreeMap<String, String>,
     ignored: Vec<String>,
     note: Option<String>,
+    /// Set if a notebook resumes only the stages of one cell. Its job has one process.
+    resumes: bool,
     /// The script's working directory, and the files that the parameters and the code name.
     directory: Vec<u8>,
     files: Vec<Vec<u8>>,
@@ -113,7 +115,8 @@ impl ComputationCall {
     }
 
     fn parameters(&self) -> Parameters {
-        let mut all = Parameters::new().require_same_code().advice_to_ignore("pass ignore=[\"{}\"]");
+        let mut all = Parameters::new().advice_to_ignore("pass ignore=[\"{}\"]");
+        all = if self.resumes { all } else { all.require_same_code() };
         all = self.ignored.iter().fold(all, |all, name| all.ignore(name));
         all = self.parameters.iter().fold(all, |all, (name, key)| all.with(name, key));
         all = self.references.iter().fold(all, |all, (name, key)| all.with_reference(name, key));

@@ -1,0 +1,172 @@
+"""The directories of an interactive session's jobs, which have no script and no arguments to identify them.
+
+Two rules take the place of that identity:
+
+- A stage runs in the directory that has the most work for it, if any has.
+- A success deletes only the work that it has used. A directory with other work is *set aside* for a week. Its used
+  results must not return, so only a stage that needs exactly that other work selects it, or one that resumes.
+"""
+
+import contextlib
+import fcntl
+import functools
+import json
+import os
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from . import _process
+from ._kept import COMMAND_LINE, LOCK, KeptJob
+from ._ledger import Ledger, LedgerEntry
+
+_RECORD = "standin-map/notebook.json"
+_SET_ASIDE = "standin-map/set-aside"
+_SET_ASIDE_SECONDS = 7 * 24 * 3600
+
+
+class NotebookJob(KeptJob):
+    def __init__(self, directory: str, key: str) -> None:
+        """`key` is the text from which the peer has derived the directory."""
+        super().__init__(directory)
+        self.key = key
+        self.ledger = Ledger(self.directory)
+        #: The stages that this session has completed here.
+        self.used: list[LedgerEntry] = []
+        (self.directory / _RECORD).write_text(json.dumps({"place": _place(), "key": key}))
+        (self.directory / _SET_ASIDE).unlink(missing_ok=True)
+
+    def match(self, stage: LedgerEntry) -> "Match":
+        return EarlierJob(self.directory, self.key).match(stage)
+
+    def settle(self) -> None:
+        try:
+            remaining = self.ledger.note_used(self.used)
+            (self.directory / _SET_ASIDE).touch()
+        except OSError:
+            self.keep()
+            return
+        if not remaining:
+            self.delete()
+            return
+        self.release()
+        _process.report(
+            f"standin: this job has not used some earlier work of {', '.join(remaining)}, which is kept for a week. "
+            f"To delete it now, run: standin jobs delete --unfinished {self.directory.name}"
+        )
+
+
+def _place() -> list[str]:
+    return [_process.identity()[0], os.getcwd()]
+
+
+def _parent() -> Path:
+    """As `default_parent` in `kept.rs`, which cannot be asked before a peer has started."""
+    for name, below in (("XDG_STATE_HOME", "standin"), ("HOME", ".local/state/standin")):
+        if (path := Path(os.environ.get(name, ""), below)).is_absolute() and path.is_dir():
+            return path
+    return Path(tempfile.gettempdir())
+
+
+class StoredWork(NamedTuple):
+    version: str
+    cell: str
+    is_complete: bool
+    inputs: set[str]
+
+
+class Match(NamedTuple):
+    """The numbers of a stage's inputs that have work of the same version, and of any."""
+
+    exact: int = 0
+    related: int = 0
+
+
+def _read_work(directory: Path, name: str) -> list[StoredWork]:
+    with contextlib.suppress(OSError):
+        return [
+            StoredWork(it.version, it.cell, it.is_complete(), it.unused()) for it in Ledger(directory).entries(name)
+        ]
+    return []
+
+
+@functools.lru_cache(maxsize=32)
+def _read_idle_work(directory: Path, name: str, _opened: int) -> list[StoredWork]:
+    """A loop may start thousands of stages beside one kept job."""
+    return _read_work(directory, name)
+
+
+@dataclass
+class EarlierJob:
+    directory: Path
+    key: str
+
+    def is_in_use(self) -> bool:
+        with contextlib.suppress(FileNotFoundError), (self.directory / LOCK).open("rb") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                return True
+        return False
+
+    def is_set_aside(self) -> bool:
+        return (self.directory / _SET_ASIDE).exists()
+
+    def work(self, name: str) -> list[StoredWork]:
+        with contextlib.suppress(OSError):
+            if not self.is_in_use():
+                return _read_idle_work(self.directory, name, (self.directory / COMMAND_LINE).stat().st_mtime_ns)
+        return _read_work(self.directory, name)
+
+    def match(self, stage: LedgerEntry) -> Match:
+        """A complete stage belongs to its cell, because another cell's success would take a seed or a split from it."""
+        exact: set[str] = set()
+        related: set[str] = set()
+        inputs, accepts_edits = set(stage.inputs), stage.resumes or not self.is_set_aside()
+        for work in self.work(stage.name):
+            if work.version == stage.version and (work.cell == stage.cell or not work.is_complete):
+                exact |= work.inputs & inputs
+            elif work.cell == stage.cell and accepts_edits:
+                related |= work.inputs & inputs
+        return Match(0 if stage.resumes else len(exact), len(exact | related))
+
+
+def earlier_jobs() -> Iterator[EarlierJob]:
+    """Those of this working directory."""
+    place = _place()
+    for path in sorted(_parent().glob(f"python-*/{_RECORD}")):
+        with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+            record = json.loads(path.read_text())
+            if record["place"] == place:
+                yield EarlierJob(path.parents[1], str(record["key"]))
+
+
+def best_job(stage: LedgerEntry, current: NotebookJob | None) -> EarlierJob | None:
+    """The job that is not in use, and has more work for this stage than the current one."""
+    matches = [(job.match(stage), job) for job in earlier_jobs() if not job.is_in_use()]
+    match, job = max(matches, key=lambda it: it[0], default=(Match(), None))
+    is_better = match > Match() and (not current or match > current.match(stage))
+    return job if is_better else None
+
+
+def report_new_job(stage: LedgerEntry) -> None:
+    for job in earlier_jobs():
+        work = [] if job.is_in_use() or job.is_set_aside() else [it for it in job.work(stage.name) if it.inputs]
+        if work:
+            owner = "other inputs" if any(it.cell == stage.cell for it in work) else "another cell"
+            _process.report(
+                f"standin: this is a new job. The kept work of {stage.name} belongs to {owner}; if you no longer "
+                f"need it, run: standin jobs delete --unfinished {job.directory.name}"
+            )
+            return
+
+
+def delete_expired_jobs() -> None:
+    for path in _parent().glob(f"python-*/{_SET_ASIDE}"):
+        with contextlib.suppress(OSError):
+            directory = path.parents[1]
+            if time.time() - path.stat().st_mtime > _SET_ASIDE_SECONDS and not EarlierJob(directory, "").is_in_use():
+                KeptJob(str(directory)).delete()
