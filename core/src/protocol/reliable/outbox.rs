@@ -493,6 +493,8 @@ impl OutboxLane {
 
     fn begin(&mut self, to: &ActorId, durable: u64, last: u64) -> Option<OutboxTask> {
         let Some(life) = self.life else {
+            // The lookup may create the receiver, which a rollback of the sender would not undo.
+            self.waiting.front().filter(|kept| kept.stamp <= durable)?;
             self.alone = true;
             self.looked_up = self.waiting.back().map_or(0, |kept| kept.reliable.seq);
             self.jobs += 1;

@@ -78,6 +78,7 @@ fn what_a_checkpoint_held_may_leave_at_once_and_lanes_do_not_wait_for_each_other
 fn a_target_that_nobody_knows_is_looked_for_and_its_life_is_saved_before_anything_leaves() {
     let (mut outbox, b) = (ReliableOutbox::default(), name("b"));
     outbox.push(&b, || None, content(vec![]), 1).unwrap();
+    assert_eq!(outbox.next(0), None, "the lookup could create a receiver for a message that is rolled back");
     assert_eq!(outbox.next(1), Some(OutboxTask::Resolve { to: b.clone(), lane: 1 }));
     assert_eq!(outbox.next(1), None);
     outbox.bind(&b, 1, 40, 2, Mono(1));
