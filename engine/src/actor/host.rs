@@ -195,6 +195,22 @@ impl Host {
         self.begin(id, epoch, start, first, wanted)
     }
 
+    /// Like [`Host::start`], for a checkpoint that records this value of `copies`. Repairs follow that value, so the
+    /// actor replaces the checkpoint if its kind now asks for other copies.
+    pub(crate) fn start_stored(
+        &self,
+        id: ActorId,
+        epoch: Epoch,
+        (start, copies): (Start<'_>, u8),
+        wanted: impl FnOnce() -> bool,
+    ) -> Result<(), ActivationError> {
+        let kind = self.environment.kinds.get(id.kind());
+        let is_outdated = kind.is_some_and(|kind| kind.effective_policy().copies != copies);
+        let first =
+            start.restored.map(if is_outdated { First::RestoredWithOtherCopies } else { First::Restored });
+        self.begin(id, epoch, start, first, wanted)
+    }
+
     /// Lets an actor come into being with this state, under the first epoch of its life. Who asked for it is told when
     /// its first checkpoint is durable.
     ///

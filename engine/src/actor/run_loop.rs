@@ -79,6 +79,8 @@ pub(super) struct Beginning {
 /// What comes before any message.
 pub(super) enum First {
     Restored(Restored),
+    /// The checkpoint has other copies than the policy asks for.
+    RestoredWithOtherCopies(Restored),
     Created(Creation),
 }
 
@@ -143,6 +145,9 @@ impl RunningActor {
     ) -> Self {
         let (mut checkpoints, now) =
             (CheckpointTracker::new(activation.policy.checkpoint, seq), activation.gate.now());
+        if matches!(first, Some(First::RestoredWithOtherCopies(_))) && activation.keeps_checkpoints() {
+            checkpoints.amend(now);
+        }
         let ctx = instance.ctx();
         checkpoints.ages_by(ctx.age_by(now));
         let finish = Some(activation.listen_for_exit());
@@ -208,9 +213,9 @@ impl RunningActor {
 
     async fn turns(&mut self) -> Result<Infallible, End> {
         match self.first.take().map(|first| *first) {
-            Some(First::Restored(_))
+            Some(First::Restored(_) | First::RestoredWithOtherCopies(_))
                 if self.draining.is_some() && self.instance.ctx().reliable().is_drained() => {}
-            Some(First::Restored(restored)) => {
+            Some(First::Restored(restored) | First::RestoredWithOtherCopies(restored)) => {
                 let resends = self.instance.ctx().reliable().unsettled();
                 let played = self.play(&mut Restored { resends, ..restored }, false, false).await;
                 self.activation.restarts().note_restore(matches!(played, Err(End::Panicked(_))));

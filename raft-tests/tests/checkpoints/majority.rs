@@ -5,6 +5,7 @@ use standin::actor::{ActorRef, Copies, FailoverPolicy, Kind};
 use standin::limits::DOWN_LONG;
 use standin::testing::{Cluster, Prng, World};
 use standin::{Builder, Placement, Standing, Status};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -78,6 +79,25 @@ fn losing_five_of_eleven_machines_loses_no_actor() {
         }
         let three_disks = |peer| counters(peer).default_copies(Copies::Count(2));
         assert!(actors_lost_with_five_of_eleven(three_disks, 0).await > 0, "three copies are not enough");
+    });
+}
+
+#[test]
+fn an_idle_actor_gets_the_copies_that_its_restarted_host_asks_for() {
+    on_simulated_ground(async {
+        static IS_UPGRADED: AtomicBool = AtomicBool::new(false);
+        let copies = || if IS_UPGRADED.load(Ordering::Relaxed) { Copies::Majority } else { Copies::Count(2) };
+        let mut cluster = start(9, move |peer| counters(peer).default_copies(copies())).await;
+        one_counter_each(&cluster, 2).await;
+        assert_eq!(fewest_voting_holders(&cluster), 3);
+        IS_UPGRADED.store(true, Ordering::Relaxed);
+        for at in 0..2 {
+            cluster.kill(at);
+            cluster.restart(at).await.unwrap();
+        }
+        cluster.everything_lives_again().await.unwrap();
+        until("both actors have majority copies", || fewest_voting_holders(&cluster) >= 5).await;
+        cluster.shutdown().await;
     });
 }
 

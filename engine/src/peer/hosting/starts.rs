@@ -254,7 +254,7 @@ impl Hosting {
         };
         let stays = || self.assigned(id).is_some_and(|now| now.epoch == a.epoch);
         let wanted = || self.starts_actors() && stays();
-        match host.start(id.clone(), a.epoch, start, wanted) {
+        match host.start_stored(id.clone(), a.epoch, (start, a.checkpoint.copies), wanted) {
             Ok(()) => {}
             Err(ActivationError::Stale(_) | ActivationError::Retired | ActivationError::Unwanted(_)) => {
                 return true;
