@@ -128,7 +128,7 @@ pub trait Actor: Serialize + DeserializeOwned + Send + 'static {
     /// Called when reliable messages from this actor could not be delivered because their receiver was stopped or never
     /// existed.
     ///
-    /// The receiver may have handled a reported message before it stopped, if this actor was rolled back or an
+    /// The receiver may have handled a reported message before it stopped, if this actor has moved or restarted, or an
     /// acknowledgment was lost. A message is addressed to the actor that this peer knows under its name, which saves a
     /// round trip to the leader. Messages to an actor that another peer has just recreated can therefore be reported
     /// too.
