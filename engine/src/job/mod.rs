@@ -67,6 +67,8 @@ mod orphans;
 mod page;
 #[cfg(feature = "job")]
 mod panic_exit;
+#[cfg(feature = "job")]
+mod program_start;
 mod progress;
 #[cfg(feature = "job")]
 mod progress_bar;

@@ -57,6 +57,8 @@ pub(super) enum RecordedOutcome {
     Returned,
     /// The job has finished, and the command of `standin run` has then tried to start another one.
     Repeated,
+    /// The command of `standin run` has tried to continue the job with another program.
+    OtherProgram,
     /// The peer could not open its ports.
     Unbound,
 }
@@ -165,6 +167,7 @@ impl RecordFiles {
             RecordedOutcome::Refused => "refused",
             RecordedOutcome::Returned => "returned",
             RecordedOutcome::Repeated => "repeated",
+            RecordedOutcome::OtherProgram => "other-program",
             RecordedOutcome::Unbound => "unbound",
         };
         self.write(OUTCOME, word);
@@ -208,7 +211,7 @@ fn print_totals(job: &JobReport, dir: &Path) {
     }
 }
 
-pub(super) fn private_file() -> OpenOptions {
+fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options

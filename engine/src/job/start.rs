@@ -14,8 +14,9 @@ use crate::job::exit::exit_with_runtime;
 use crate::job::gather::gather;
 use crate::job::give_up::Watchdog;
 use crate::job::panic_exit::run_essential;
+use crate::job::program_start::ProgramStart;
 use crate::job::record::{RecordFiles, RecordedOutcome, is_launcher_dir, is_refusal, local_command};
-use crate::job::second_job::{claim_command, refuse_second_job};
+use crate::job::second_job::refuse_second_job;
 use crate::job::settings::Described;
 use crate::job::{Job, JobError, JobState, Settings, launcher, progress_bar, restart, signals};
 use crate::peer::job_host::Launch;
@@ -84,7 +85,7 @@ impl Job {
     /// # Errors
     /// - [`JobError::Settings`] if a setting is missing or invalid. The message names the setting, the places that were
     ///   searched, and how to set it. A job also gets this error if its `standin run` has already finished one, or has
-    ///   started another program.
+    ///   started the job with another program.
     /// - [`JobError::Start`] if the peer cannot start with this configuration.
     /// - [`JobError::OtherArguments`] if the data directories or the savepoints hold a job that was started with other
     ///   command-line arguments. See [`Settings::ignore_arguments`].
@@ -113,15 +114,17 @@ impl Job {
         if let Some(host) = dir.as_deref().and_then(launcher::host_name) {
             described.builder = described.builder.label(crate::report::HOST_LABEL, host);
         }
-        let earlier_outcome = if let Some(dir) = dir.as_deref().filter(|dir| is_launcher_dir(dir)) {
+        let launcher_dir = dir.as_deref().filter(|dir| is_launcher_dir(dir));
+        let start =
+            launcher_dir.and_then(|_| ProgramStart::own(described.program.as_deref(), described.arguments));
+        let earlier_outcome = if let Some(dir) = launcher_dir {
             static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-            let is_other_program = claim_command(dir, described.program.as_deref());
-            refuse_second_job(dir, is_other_program, HAS_STARTED.swap(true, Ordering::Relaxed))?
+            refuse_second_job(dir, start.as_ref(), HAS_STARTED.swap(true, Ordering::Relaxed))?
         } else {
             None
         };
         let launch = dir.as_deref().and_then(launcher::own_launch);
-        let command = dir.as_deref().filter(|dir| is_launcher_dir(dir)).and_then(|_| local_command());
+        let command = launcher_dir.and_then(|_| local_command());
         // On hosts, the program changes only through --resume or --roll.
         if let Some((command, resumes)) = launch.map(|launch| (launch.run, true)).or(command) {
             described.resume.command = Some(command);
@@ -129,6 +132,9 @@ impl Job {
         }
         described.resume.program = executable_version().unwrap_or_default();
         let record = dir.and_then(|dir| RecordFiles::open(&dir).ok()).map(Arc::new);
+        if let Some((start, record)) = start.zip(record.as_ref()) {
+            start.record(record);
+        }
         if let Some(record) = record.as_ref().filter(|_| launch.is_some()) {
             launcher::open_relay(record, thread);
         }

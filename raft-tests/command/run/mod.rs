@@ -4,6 +4,7 @@ mod chaos;
 mod hosts;
 mod local;
 mod map;
+mod wrappers;
 
 use standin::job::{Job, JobError, Settings, TaskError};
 use std::fs::{self, Permissions};
@@ -33,7 +34,10 @@ fn child_process() {
         settings: Settings,
     }
     let gates = PathBuf::from(std::env::var_os(GATES).expect("this is not a test; other tests start it"));
-    let settings = <Environment as clap::Parser>::parse_from(["job"]).settings;
+    let mut settings = <Environment as clap::Parser>::parse_from(["job"]).settings;
+    if let Some(script) = std::env::var_os("TEST_SCRIPT") {
+        settings = settings.identified_by(script, std::env::var_os("TEST_ARGUMENT"));
+    }
     die_with(gates.clone());
     // After a failed job, a drain or a signal, the library exits the process when the runtime is dropped.
     let ended = tokio::runtime::Runtime::new().unwrap().block_on(job(settings, gates));

@@ -306,3 +306,35 @@ fn soak_needs_sshd_the_data_of_a_peer_that_has_left_its_group_is_not_discarded()
     }
     assert!(peers.into_iter().all(crate::run::is_alive));
 }
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_wrapped_program_has_time_to_save_its_work_after_a_stop() {
+    let lab = Lab::new();
+    lab.desk.write("hosts", "a");
+    lab.desk.write_program(&crate::run::wrappers::slow_to_stop("standin-job.lock"));
+    let run = lab.start(&[]);
+    run.pid("a", 1);
+    drop(run);
+    lab.start(&["--stop"]).exits(0, &[]);
+    assert_eq!(lab.desk.read("saved"), "work\n");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_resume_refuses_a_second_program_but_not_a_moved_one() {
+    let lab = Lab::new();
+    let desk = &lab.desk;
+    for (name, text) in [("hosts", "a"), ("go", ""), ("fail", ""), ("second", "code")] {
+        desk.write(name, text);
+    }
+    desk.prepend_to_program(
+        r#"export TEST_SCRIPT="$0"; [ -e "$TEST_GATES/fail" ] || TEST_SCRIPT="$TEST_GATES/second""#,
+    );
+    lab.start(&[]).exits(70, &["as requested"]);
+    fs::rename(lab.home(0).join(".standin/it_s_a_job"), lab.home(0).join(".standin/moved")).unwrap();
+    let resume = || lab.start(&["--resume", "--name", "moved"]);
+    resume().exits(70, &["as requested"]);
+    fs::remove_file(desk.path("fail")).unwrap();
+    resume().exits(1, &["a second program, which was refused"]);
+}

@@ -26,8 +26,18 @@ pub const REPORT: &str = "standin-report.json";
 /// The locks of the process and of its store. A new process waits for the first, so it never finds the second taken.
 pub const LOCKS: [&str; 2] = ["standin-job.lock", "lock"];
 /// In the order of deletion. The files that identify a job come last, so an interrupted deletion can be repeated.
-const DATA_FILES: [&str; 9] =
-    ["db", "packs", "snapshots", map::WORK_DIR, "standin-cluster", REPORT, OUTCOME, "mark", DESCRIPTION];
+const DATA_FILES: [&str; 10] = [
+    "db",
+    "packs",
+    "snapshots",
+    map::WORK_DIR,
+    "standin-cluster",
+    "standin-program.json",
+    REPORT,
+    OUTCOME,
+    "mark",
+    DESCRIPTION,
+];
 /// The files that only a [`JobLayout::Remote`] directory has.
 pub const ACCESS: &str = "access.json";
 pub const RECEIPT: &str = "receipt.json";

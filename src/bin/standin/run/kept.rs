@@ -19,7 +19,7 @@ use super::next_command::NextCommand;
 use super::origin::JobOrigin;
 use super::plan::KeptRun;
 use super::program::{DeathWatch, JobProgram, RUN_DIR_PREFIX};
-use crate::jobs::directory::read_json;
+use crate::jobs::directory::{LOCKS, read_json};
 
 /// Other commands hold the lock for an instant in order to test it.
 const LOCK_ATTEMPTS: usize = 10;
@@ -139,6 +139,12 @@ fn inspect(dir: &Path) -> Option<(KeptRun, Option<KeptRunRecord>)> {
 
 pub fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Whether a process holds any lock of this data directory. The store's lock is released before the process has ended.
+pub fn is_in_use(data_dir: &Path) -> bool {
+    let mut locks = LOCKS.iter().flat_map(|name| File::options().write(true).open(data_dir.join(name)));
+    locks.any(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 /// A job's directory, which no other launcher uses while this value exists.

@@ -26,7 +26,7 @@ use super::location_claim::LocationClaim;
 use super::next_command::quoted;
 use super::plan::{self, KeptRun, RunIntent};
 use super::program::{
-    DeathWatch, FIRST_PROGRAM_VARIABLE, JobProgram, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE,
+    DeathWatch, JobProgram, LAUNCHED_VARIABLE, OWNED_VARIABLES, RUN_DIR_PREFIX, SETTINGS_FILE,
     SUPERVISED_VARIABLE, cluster_variables,
 };
 use super::supervisor::{JobSupervisor, ProcessExit, RunEnd, RunEvent};
@@ -41,6 +41,7 @@ const DRAIN_LIMIT: (Duration, usize) = (Duration::from_secs(1), 32);
 /// The default ports. Those that the kernel assigns are higher, so no other socket gets one while a process starts.
 const PORTS: Range<u16> = 24_000..32_000;
 const PORT_ATTEMPTS: usize = 100;
+const LOCK_POLL: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 64 * 1024;
 /// Gives Python's sets the same order in all processes. The runner in `process.sh` sets it too.
 const HASH_SEED: &str = "PYTHONHASHSEED";
@@ -51,6 +52,8 @@ pub struct ChildSlot {
     /// Keeps the ports from other programs until the first start.
     reserved: Option<[UdpSocket; 2]>,
     groups: Option<ChildGroups>,
+    /// Whether the process has been asked to stop, and has not been killed yet.
+    is_stopping: bool,
 }
 
 /// The process groups of a running process. They are killed when this value is dropped or the launcher dies.
@@ -92,7 +95,7 @@ impl ChildSlot {
                 |e: io::Error| io::Error::new(e.kind(), format!("cannot use UDP port {}: {e}", addr.port()));
             UdpSocket::bind(addr).map_err(explain)
         });
-        Ok(Self { addresses, reserved: Some([listen?, clients?]), groups: None })
+        Ok(Self { addresses, reserved: Some([listen?, clients?]), groups: None, is_stopping: false })
     }
 
     /// Reserves two free ports. The choice is random, so that concurrent runs are unlikely to try the same ones.
@@ -318,13 +321,14 @@ pub fn reserve_ports(processes: u16, port: Option<u16>) -> Result<Vec<ChildSlot>
 impl LocalLauncher {
     /// Writes the files that the processes need, and says how to inspect them. `run_dir` gets the data directories.
     pub fn new(
-        program: JobProgram,
+        mut program: JobProgram,
         run_dir: &Path,
         token: &Token,
         slots: Vec<ChildSlot>,
         has_fixed_ports: bool,
         console: &Console,
     ) -> Result<Self, String> {
+        program.seal()?;
         let token_file = program.save_token(token)?;
         // The directory of `standin chaos` is not listed as a job.
         let is_listed =
@@ -380,6 +384,18 @@ impl LocalLauncher {
         data_dir(&self.run_dir, slot)
     }
 
+    /// SIGTERM ends a wrapper script immediately, while the program that it has started is still saving its work. The
+    /// supervisor limits the wait, by killing the process.
+    async fn wait_for_wrapped_program(&self, slot: usize) {
+        while kept::is_in_use(&self.data_dir(slot)) {
+            // A service manager signals all processes together, so the request to stop may follow the wrapper's exit.
+            sleep(LOCK_POLL).await;
+            if !self.slots.borrow()[slot].is_stopping {
+                return;
+            }
+        }
+    }
+
     fn spawn(&self, slot: usize) -> io::Result<tokio::process::Child> {
         let mut slots = self.slots.borrow_mut();
         let watch = DeathWatch::start("kill -s KILL 0", "".as_ref())?;
@@ -391,6 +407,7 @@ impl LocalLauncher {
             *own = ChildSlot::anywhere()?;
         }
         own.reserved = None;
+        own.is_stopping = false;
         let [listen, clients] = own.addresses;
         let contacts: Vec<SocketAddr> = slots.iter().map(|slot| slot.addresses[0]).collect();
         let mut command = Command::new(&self.program.path);
@@ -407,7 +424,7 @@ impl LocalLauncher {
             .envs(http.map(|addr| ("STANDIN_HTTP", addr.to_string())))
             .envs(cluster_variables(listen, listen, clients, &contacts, contacts.len()))
             .env(SUPERVISED_VARIABLE, format!("{intent}-{:x}", self.command_id))
-            .env(FIRST_PROGRAM_VARIABLE, self.program.dir().join(format!("first-program-{}", label(slot))))
+            .env(LAUNCHED_VARIABLE, &self.program.digest)
             .env(super::HOST_VARIABLE, format!("process {}", label(slot)))
             .envs(self.has_fixed_ids.then(|| ("STANDIN_NODE", node_id(slot))))
             .env("STANDIN_TOKEN_FILE", &self.token_file)
@@ -443,6 +460,7 @@ impl ProcessLauncher for LocalLauncher {
         let stderr = forward(child.stderr.take(), output(StdStream::Err), has_exited);
         let wait = async {
             let status = child.wait().await;
+            self.wait_for_wrapped_program(slot).await;
             self.slots.borrow_mut()[slot].groups = None;
             exited.send_replace(true);
             status
@@ -458,6 +476,7 @@ impl ProcessLauncher for LocalLauncher {
     }
 
     async fn stop(&self, slot: usize, is_forced: bool) {
+        self.slots.borrow_mut()[slot].is_stopping = !is_forced;
         self.signal(slot, if is_forced { Signal::KILL } else { Signal::TERM });
     }
 

@@ -229,6 +229,9 @@ impl RunArguments {
                 Ok(RunEnd::FailedAfterFinish) => {
                     console.notify("the job has finished, but a process failed afterwards")
                 }
+                Ok(RunEnd::OtherProgram) => {
+                    console.notify("the command has started a second program, which was refused")
+                }
                 Ok(RunEnd::PartlyReturned) => console.notify(
                     "the result may be incomplete: only some processes have returned, and none has called job.finish",
                 ),

@@ -34,8 +34,8 @@ const REDO_VARIABLE: &str = "STANDIN_REDO";
 const MAX_REDO_BYTES: usize = 64 << 10;
 /// Tells `Job::start` that a launcher supervises it. Earlier releases would warn about an unknown `STANDIN_` variable.
 pub const SUPERVISED_VARIABLE: &str = "RUN_BY_STANDIN";
-/// Names the file in which the library records the first program of a command. The runner in `process.sh` sets it too.
-pub const FIRST_PROGRAM_VARIABLE: &str = "_STANDIN_FIRST_PROGRAM";
+/// Identifies the launcher's program, whose change lets a wrapper start another one. `process.sh` sets it too.
+pub const LAUNCHED_VARIABLE: &str = "_STANDIN_LAUNCHED";
 /// Does not identify the job either, so that a job which gave up can resume with another limit.
 const GIVE_UP_VARIABLE: &str = "STANDIN_GIVE_UP_AFTER";
 const DEFAULT_GIVE_UP_AFTER: &str = "30m";

@@ -414,7 +414,7 @@ impl JobSupervisor {
                 self.has_begun = true;
                 self.last_return = now;
             }
-            (None, Some(RunEnd::Finished | RunEnd::Failed)) if !was_signalled => {
+            (None, Some(RunEnd::Finished | RunEnd::Failed | RunEnd::OtherProgram)) if !was_signalled => {
                 self.notify(slot, &format!("{exit}, and is not restarted because the job has ended"));
             }
             (_, Some(_)) => {}

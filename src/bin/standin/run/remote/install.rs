@@ -150,7 +150,7 @@ impl HostLauncher {
         uploads: bool,
     ) -> HostScript {
         // Finished tasks will not print again, so output that nobody has seen stays, unless it has an outdated result.
-        let has_result = ["finished", "incomplete", "repeated"].contains(&&*survey.record)
+        let has_result = ["finished", "incomplete", "repeated", "other-program"].contains(&&*survey.record)
             || survey.exit() == Some(ProcessExit::Returned);
         let output = match self.slots.borrow()[slot].was_reported {
             true => "move",

@@ -5,7 +5,7 @@
 # compares it with `ProcessExit::attempts`. `is_held` tells whether a roll is handling the exits of the process.
 restart_rules='attempts() {
     case $1 in
-    *" repeated" | *" refused" | *" failed" | *" cancelled" | *" disagrees") echo 1 ;;
+    *" repeated" | *" other-program" | *" refused" | *" failed" | *" cancelled" | *" disagrees") echo 1 ;;
     *" finished" | *" incomplete")
         if [ "${1%% *}" -gt 128 ] && [ "${1%% *}" -le 192 ]; then echo 12; else echo 1; fi ;;
     *" unbound" | "0 true running") echo 12 ;;
@@ -53,12 +53,21 @@ exec 3>&2 2>/dev/null
     set -- "$dir" "$program" "$@"
     eval "unset STANDIN_RUN_SETUP STANDIN_RUN_RUNNER; $STANDIN_RUN_SETUP"
     export STANDIN_TOKEN_FILE="$1/token" STANDIN_SETTINGS="$1/settings.toml" STANDIN_DATA_DIR="$1/data"
-    export STANDIN_PROGRAM="$2" _STANDIN_FIRST_PROGRAM="$1/first-program" PYTHONHASHSEED="${PYTHONHASHSEED:-0}"
+    # The paths of the programs also change when the directory of the job is moved.
+    export STANDIN_PROGRAM="$2" _STANDIN_LAUNCHED="$1/bin/$2" PYTHONHASHSEED="${PYTHONHASHSEED:-0}"
     [ ! -d "$1/rescue" ] || export STANDIN_SAVEPOINTS="$1/rescue" STANDIN_RECOVER_AFTER=never
     shift 2
     exec "$@"
 )
 code=$?
+# A signal ends a wrapper script immediately, while the program that it has started is still saving its work.
+polls=0
+for lock in "$dir/data/standin-job.lock" "$dir/data/lock"; do
+    while [ -n "$is_signalled" ] && [ "$polls" -lt 150 ] && [ -f "$lock" ] && ! flock -n 7 7>>"$lock"; do
+        polls=$((polls + 1))
+        sleep 0.2
+    done
+done
 if [ -e "$dir/data/lock" ]; then had_peer=true; else had_peer=false; fi
 outcome=$(cat "$dir/data/standin-outcome" 2>/dev/null)
 status="$code $had_peer${outcome:+ $outcome}"
@@ -115,7 +124,7 @@ start() {
     is_ours && [ ! -e "$dir/stopped" ] && ! is_running && [ "$(exit_status)" = "$1" ] || return 0
     require_unused_data
     enter_work
-    rm -f "$dir/running" "$dir/status" "$dir/pid" "$dir/first-program" "$dir/data/standin-outcome" || exit 1
+    rm -f "$dir/running" "$dir/status" "$dir/pid" "$dir/data/standin-outcome" || exit 1
     exec 9>"$dir/running"
     flock 9 && : >>"$dir/stdout" && : >>"$dir/stderr" || exit 1
     # The runner overwrites this block, which works even if the program has filled the disk.

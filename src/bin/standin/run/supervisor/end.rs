@@ -10,6 +10,8 @@ pub enum RunEnd {
     Failed,
     /// The job has finished, but a process failed afterwards, so its result may not have been saved.
     FailedAfterFinish,
+    /// A process was refused, because the job belongs to another program. That program may have written its output.
+    OtherProgram,
     /// Some processes have returned without `job.finish`, and others were lost afterwards, so work may remain.
     PartlyReturned,
     /// Every process was drained.
@@ -32,13 +34,17 @@ impl RunEnd {
             Self::Failed => 70,
             Self::Drained => 75,
             Self::Interrupted(signal) => 128 + signal,
-            Self::FailedAfterFinish | Self::PartlyReturned | Self::Stopped | Self::Aborted(_) => 1,
+            Self::FailedAfterFinish
+            | Self::OtherProgram
+            | Self::PartlyReturned
+            | Self::Stopped
+            | Self::Aborted(_) => 1,
         }
     }
 
     /// Whether the processes may have written the result, which must then be delivered.
     pub fn has_output(&self) -> bool {
-        matches!(self, Self::Finished | Self::FailedAfterFinish | Self::PartlyReturned)
+        matches!(self, Self::Finished | Self::FailedAfterFinish | Self::OtherProgram | Self::PartlyReturned)
     }
 
     pub(super) fn stops_processes(&self) -> bool {

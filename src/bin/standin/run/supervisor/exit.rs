@@ -43,6 +43,8 @@ pub enum ProcessExit {
     NeedsNewJob,
     /// It finished the job, and then tried to start another one.
     SecondJob,
+    /// It tried to continue the job with another program than the one that had started it.
+    OtherProgram,
     /// It could not open its ports, and exited with this status.
     Unbound(i32),
     /// The savepoint location has refused it, or the cluster has refused its savepoint settings.
@@ -60,6 +62,7 @@ impl ProcessExit {
     pub fn new(code: i32, had_peer: bool, record: &str) -> Self {
         match (code, record) {
             (_, "repeated") => Self::SecondJob,
+            (_, "other-program") => Self::OtherProgram,
             (_, "unbound") => Self::Unbound(code),
             (_, "disagrees") => Self::Disagreed,
             (0, "incomplete") => Self::Incomplete,
@@ -140,6 +143,10 @@ impl ProcessExit {
             Self::SecondJob => {
                 "The command starts several jobs, and only the first has run. Use one `standin run` for each job"
             }
+            Self::OtherProgram => {
+                "Use one `standin run` for each job. If both are versions of one program, use --resume with \
+                 --env STANDIN_IGNORE_ARGUMENTS=true"
+            }
             _ => return None,
         };
         Some(advice.into())
@@ -167,6 +174,7 @@ impl ProcessExit {
             | Self::AfterFinish(_)
             | Self::SecondJob => Some(RunEnd::Finished),
             Self::Status { code: FAILED, had_peer: true } | Self::NeedsNewJob => Some(RunEnd::Failed),
+            Self::OtherProgram => Some(RunEnd::OtherProgram),
             _ => None,
         }
     }
@@ -204,6 +212,7 @@ impl fmt::Display for ProcessExit {
             }
             Self::NeedsNewJob => Self::AfterFinish(FAILED).fmt(f),
             Self::SecondJob => f.write_str("tried to start a second job"),
+            Self::OtherProgram => f.write_str("tried to continue the job with another program"),
             Self::Refused => {
                 f.write_str("was refused by the savepoint location, or lacks the job's savepoint settings")
             }

@@ -464,6 +464,7 @@ fn a_host_restarts_a_process_as_often_as_the_launcher_would() {
         "cancelled",
         "refused",
         "repeated",
+        "other-program",
         "unbound",
         "incomplete",
         "disagrees",
