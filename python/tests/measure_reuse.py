@@ -1,4 +1,4 @@
-"""The figures of docs/internals/reuse.md. pytest runs this file only if it is named."""
+"""The figures for reuse in benches/README.md. pytest runs this file only if it is named."""
 
 import re
 import statistics
