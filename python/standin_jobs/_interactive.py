@@ -4,18 +4,22 @@ import json
 import os
 import threading
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from . import _handles, _notebook_jobs
 from ._errors import JobError
-from ._ledger import LedgerEntry, short_hash
-from ._notebook import REDO_VARIABLE, ReuseRequest, cell_name, reuse_request
-from ._notebook_jobs import NotebookJob
+from ._ledger import LedgerEntry, input_hashes, short_hash
+from ._notebook import REDO_VARIABLE, ReuseRequest, after_this_cell, cell_name, reuse_request
+from ._notebook_jobs import Match, NotebookJob
 from ._peer import Peer, ResponseStream
 from ._session import Session, StagePlace
 
 _sessions: "weakref.WeakSet[InteractiveSession]" = weakref.WeakSet()
+
+
+def _new_key() -> str:
+    return os.urandom(16).hex()
 
 
 class InteractiveSession(Session):
@@ -29,6 +33,9 @@ class InteractiveSession(Session):
         self._unfinished: set[str] = set()
         self._streams: weakref.WeakSet[ResponseStream] = weakref.WeakSet()
         self._request: ReuseRequest | None = None
+        self._revision: int | None = None
+        #: Whether the cell of the last complete stage has succeeded. It is `None` while that cell runs.
+        self._has_cell_succeeded: bool | None = True
         self._earlier_handles = _handles.created
         _sessions.add(self)
 
@@ -40,18 +47,29 @@ class InteractiveSession(Session):
         variables = {name: value for name, value in os.environ.items() if not self._peer or name != REDO_VARIABLE}
         if self._peer:
             self._peer.close()
-        if own := self._jobs[-1] if self._jobs and self._jobs[-1].key == key else None:
+        if own := next((job for job in reversed(self._jobs) if job.key == key), None):
             own.release()
         self._peer = None
         directory = self._start(key, variables | ({REDO_VARIABLE: redo} if redo else {})).directory
         if own and str(own.directory) == directory:
             own.acquire()
+            self._jobs.remove(own)
+            self._jobs.append(own)
         elif directory:
             self._jobs.append(NotebookJob(directory, key))
-            self._kept = self._jobs[-1]
+        self._kept = self._jobs[-1] if self._jobs else None
+        if self._revision is not None:
+            self.call({"revise": self._revision})
+
+    def revise(self, revision: int | None, send: Callable[[], object]) -> None:
+        """Each later run gets it too. Before the first stage, it must not select a directory."""
+        with self._mutex:
+            if self._peer or self._is_closed:
+                send()
+            self._revision = revision
 
     def _current_key(self) -> str:
-        return self._jobs[-1].key if self._jobs else os.urandom(16).hex()
+        return self._jobs[-1].key if self._jobs else _new_key()
 
     def peer(self) -> Peer:
         with self._mutex:
@@ -67,18 +85,19 @@ class InteractiveSession(Session):
             for session in list(_sessions):
                 session._end_if_repeated(entry)
         # A handle is valid only in its own directory.
-        may_move = not self._jobs or _handles.created == self._earlier_handles
-        if may_move and (job := _notebook_jobs.best_job(entry, self._jobs[-1] if self._jobs else None)):
-            return job.key
+        elif _handles.created != self._earlier_handles:
+            return self._current_key()
+        if key := _notebook_jobs.best_key(entry, self._jobs):
+            return key
         if not self._jobs:
             _notebook_jobs.report_new_job(entry)
-        return self._current_key()
+        return _new_key() if self._jobs and self._jobs[-1].has_used_results() else self._current_key()
 
     def _end_if_repeated(self, entry: LedgerEntry) -> None:
         """A new job starts with a stage of this one, so the user has replaced it."""
-        if self._is_idle() and any(job.match(entry).related for job in self._jobs):
+        if self._is_idle() and any(job.match(entry) > Match() for job in self._jobs):
             self._is_continued = True
-            self.close(has_succeeded=True)
+            self.close(has_succeeded=self._has_cell_succeeded is not False)
 
     def _select_run(self, name: str, entry: LedgerEntry | None, request: ReuseRequest | None) -> None:
         key = self._select_key(entry) if entry else self._current_key()
@@ -95,8 +114,10 @@ class InteractiveSession(Session):
             resumes = bool(request and request.resumes)
             # Only its peer knows whether the job has a default directory.
             if (self._jobs or not self._peer) and not is_in_scope:
-                version = json.dumps([computation[it] for it in ("parameters", "references", "code")], sort_keys=True)
-                entry = LedgerEntry(name, short_hash(version), cell_name(), resumes, [*map(short_hash, keys)])
+                parameters = json.dumps([computation["parameters"], self._revision], sort_keys=True)
+                version = json.dumps([parameters, computation["references"], computation["code"]], sort_keys=True)
+                hashes = short_hash(parameters), short_hash(version)
+                entry = LedgerEntry(name, *hashes, cell_name(), resumes, list(input_hashes(keys)))
             if (self._peer.is_alone and self._is_idle()) if self._peer else not self._is_closed:
                 self._select_run(name, entry, request)
             peer = self.peer()
@@ -116,6 +137,12 @@ class InteractiveSession(Session):
         if stage.entry and self._jobs:
             stage.entry.note_complete()
             self._jobs[-1].used.append(stage.entry)
+            if self._has_cell_succeeded is not None:
+                self._has_cell_succeeded = None
+                after_this_cell(self._note_cell_end)
+
+    def _note_cell_end(self, has_succeeded: bool) -> None:
+        self._has_cell_succeeded = has_succeeded
 
     def close(self, has_succeeded: bool) -> None:
         self._is_closed = True

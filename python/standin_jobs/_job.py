@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import inspect
+import json
 import os
 import pickle
 import sys
@@ -180,8 +181,9 @@ class Job:
     In a notebook, a stage continues the kept work of its name and inputs in the same directory. The work of a complete
     stage or of other code must be from the same cell. When the cell that finishes the job succeeds, the results that
     the job has used are deleted, and any others are kept for a week. A job that is still open ends when another one
-    starts with one of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or if the
-    kernel's last cell has failed. `STANDIN_RESUME` and `STANDIN_REDO` apply to the next cell that starts a stage.
+    starts with one of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or after a
+    failure of its last stage's cell or the kernel's last one, respectively. `STANDIN_RESUME` and `STANDIN_REDO` apply
+    to the next cell that starts a stage.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
@@ -469,7 +471,8 @@ class Job:
         computation = compute()
         step = refusing_changes(make_step(definitions), name, computation, compute)
         described = self._describe(computation, function, inputs=0)
-        place = session.place(name, described, [""], self._steps.is_in_scope)
+        # The end of a scope deletes its stages, so one with other parameters must not select their directory.
+        place = session.place(name, described, [json.dumps(described["parameters"], sort_keys=True)], not is_outermost)
         mark_work(place.marks, 0)
         call: dict[str, object] = {"name": name, "computation": described | {"resumes": place.resumes}}
         if session.is_positional:
@@ -488,7 +491,8 @@ class Job:
 
     def revise(self, revision: int) -> None:
         """Makes all later stages start from scratch. Keep the call, and raise its number after each further change."""
-        self._call({"revise": checked_count("revision", revision, 0, 2**64 - 1)})
+        number = checked_count("revision", revision, 0, 2**64 - 1)
+        self._session.revise(number, lambda: self._call({"revise": number}))
 
     def finish(self, result: R) -> R:
         """Ends the job, and returns its result: that of the first process to call this. It may have up to 2 GiB."""
@@ -523,10 +527,8 @@ class Job:
 
     def fail(self, reason: str) -> NoReturn:
         """Fails the job on every machine, and raises `JobError`. Starting the job again retries it."""
-        call = {"fail": str(reason).encode(errors="backslashreplace").decode()}
         # It belongs to no step, so any thread can call it, and the end of a scope does not cancel it.
-        with anonymous_file() as file, contextlib.closing(self._session.peer().request(call, file)) as responses:
-            list(responses)
+        self._session.call({"fail": str(reason).encode(errors="backslashreplace").decode()})
         raise JobError(f"the job failed: {reason}")
 
     def _call(self, call: object, data: bytes = b"") -> list[_frames.Frame]:

@@ -8,8 +8,10 @@ import contextlib
 import hashlib
 import json
 import os
+import time
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 _DIRECTORY = "standin-map/ledger"
@@ -17,6 +19,14 @@ _DIRECTORY = "standin-map/ledger"
 
 def short_hash(text: str) -> str:
     return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).hexdigest()
+
+
+def input_hashes(keys: Iterable[str]) -> Iterator[str]:
+    """Equal inputs are separate tasks."""
+    counts: Counter[str] = Counter()
+    for key in keys:
+        counts[key] += 1
+        yield short_hash(f"{counts[key]} {key}")
 
 
 def mark_work(marks: str | None, index: int) -> None:
@@ -31,12 +41,14 @@ class LedgerEntry:
     """One use of a stage's name. Once it is stored, `marks` is the path of its bytes."""
 
     name: str
-    #: A hash of its parameters and its code.
+    #: Hashes of its parameters, and of those together with its code.
+    parameters: str
     version: str
     cell: str
     #: Whether it takes the results of other code.
     resumes: bool
     inputs: list[str]
+    started: float = field(default_factory=time.time)
     marks: str = ""
 
     def _bytes(self) -> bytes:

@@ -4,7 +4,7 @@ Two rules take the place of that identity:
 
 - A stage runs in the directory that has the most work for it, if any has.
 - A success deletes only the work that it has used. A directory with other work is *set aside* for a week. Its used
-  results must not return, so only a stage that needs exactly that other work selects it, or one that resumes.
+  results must not return, so only a stage that needs exactly that other work runs there, or one that resumes it.
 """
 
 import contextlib
@@ -24,7 +24,9 @@ from ._kept import COMMAND_LINE, LOCK, KeptJob
 from ._ledger import Ledger, LedgerEntry
 
 _RECORD = "standin-map/notebook.json"
+#: The first exists until the directory is opened again, and the second as long as the directory.
 _SET_ASIDE = "standin-map/set-aside"
+_HAS_USED_RESULTS = "standin-map/has-used-results"
 _SET_ASIDE_SECONDS = 7 * 24 * 3600
 
 
@@ -42,10 +44,14 @@ class NotebookJob(KeptJob):
     def match(self, stage: LedgerEntry) -> "Match":
         return EarlierJob(self.directory, self.key).match(stage)
 
+    def has_used_results(self) -> bool:
+        return (self.directory / _HAS_USED_RESULTS).exists()
+
     def settle(self) -> None:
         try:
             remaining = self.ledger.note_used(self.used)
-            (self.directory / _SET_ASIDE).touch()
+            for mark in (_HAS_USED_RESULTS, _SET_ASIDE):
+                (self.directory / mark).touch()
         except OSError:
             self.keep()
             return
@@ -72,24 +78,23 @@ def _parent() -> Path:
 
 
 class StoredWork(NamedTuple):
-    version: str
-    cell: str
+    entry: LedgerEntry
     is_complete: bool
-    inputs: set[str]
+    unused: set[str]
 
 
 class Match(NamedTuple):
-    """The numbers of a stage's inputs that have work of the same version, and of any."""
+    """How well a directory suits a stage. The default means that it has nothing for it."""
 
+    #: The number of inputs that have work of the same version. A resume continues the latest version instead.
     exact: int = 0
-    related: int = 0
+    has_same_parameters: bool = False
+    started: float = 0
 
 
 def _read_work(directory: Path, name: str) -> list[StoredWork]:
     with contextlib.suppress(OSError):
-        return [
-            StoredWork(it.version, it.cell, it.is_complete(), it.unused()) for it in Ledger(directory).entries(name)
-        ]
+        return [StoredWork(entry, entry.is_complete(), entry.unused()) for entry in Ledger(directory).entries(name)]
     return []
 
 
@@ -124,14 +129,19 @@ class EarlierJob:
     def match(self, stage: LedgerEntry) -> Match:
         """A complete stage belongs to its cell, because another cell's success would take a seed or a split from it."""
         exact: set[str] = set()
-        related: set[str] = set()
-        inputs, accepts_edits = set(stage.inputs), stage.resumes or not self.is_set_aside()
-        for work in self.work(stage.name):
-            if work.version == stage.version and (work.cell == stage.cell or not work.is_complete):
-                exact |= work.inputs & inputs
-            elif work.cell == stage.cell and accepts_edits:
-                related |= work.inputs & inputs
-        return Match(0 if stage.resumes else len(exact), len(exact | related))
+        latest, inputs, is_set_aside = Match(), set(stage.inputs), self.is_set_aside()
+        for entry, is_complete, unused in self.work(stage.name):
+            if entry.version == stage.version and (entry.cell == stage.cell or not is_complete):
+                common = unused & inputs
+                exact |= common
+            elif entry.cell == stage.cell and stage.resumes:
+                # If the latest version has no work, an older one must not take its place.
+                common = inputs.intersection(entry.inputs)
+            else:
+                common = unused & inputs if entry.cell == stage.cell and not is_set_aside else set()
+            if common:
+                latest = max(latest, Match(0, entry.parameters == stage.parameters, entry.started))
+        return latest._replace(exact=0 if stage.resumes else len(exact))
 
 
 def earlier_jobs() -> Iterator[EarlierJob]:
@@ -144,19 +154,25 @@ def earlier_jobs() -> Iterator[EarlierJob]:
                 yield EarlierJob(path.parents[1], str(record["key"]))
 
 
-def best_job(stage: LedgerEntry, current: NotebookJob | None) -> EarlierJob | None:
-    """The job that is not in use, and has more work for this stage than the current one."""
-    matches = [(job.match(stage), job) for job in earlier_jobs() if not job.is_in_use()]
-    match, job = max(matches, key=lambda it: it[0], default=(Match(), None))
-    is_better = match > Match() and (not current or match > current.match(stage))
-    return job if is_better else None
+def best_key(stage: LedgerEntry, own: list[NotebookJob]) -> str | None:
+    """The key of the directory that suits the stage best. The current one is the last in `own`, and wins a tie."""
+    matches = [(job.match(stage), job.key) for job in earlier_jobs() if not job.is_in_use()]
+    # A return would reuse the results that the user wants to compute again.
+    left = [job for job in own[:-1] if all(entry.name != stage.name for entry in job.used)]
+    if any(match > Match() for match, _ in matches) or left or (own and own[-1].has_used_results()):
+        matches += [(job.match(stage), job.key) for job in [*left, *own[-1:]]]
+    match, key = max(reversed(matches), key=lambda it: it[0], default=(Match(), None))
+    return key if match > Match() else None
 
 
 def report_new_job(stage: LedgerEntry) -> None:
     for job in earlier_jobs():
-        work = [] if job.is_in_use() or job.is_set_aside() else [it for it in job.work(stage.name) if it.inputs]
-        if work:
-            owner = "other inputs" if any(it.cell == stage.cell for it in work) else "another cell"
+        if job.is_in_use():
+            if job.match(stage).exact:
+                _process.report(f"standin: this is a new job, because an open one is using the work of {stage.name}")
+                return
+        elif not job.is_set_aside() and (cells := {it.entry.cell for it in job.work(stage.name) if it.unused}):
+            owner = "other inputs" if stage.cell in cells else "another cell"
             _process.report(
                 f"standin: this is a new job. The kept work of {stage.name} belongs to {owner}; if you no longer "
                 f"need it, run: standin jobs delete --unfinished {job.directory.name}"

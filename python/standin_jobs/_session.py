@@ -1,8 +1,9 @@
 """The peer of one `Job` or `start`, and what becomes of its directory."""
 
 import atexit
+import contextlib
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +15,7 @@ from ._ledger import LedgerEntry
 from ._notebook import has_last_cell_failed
 from ._peer import Peer, ResponseStream
 from ._settings import job_locations
+from ._stage_file import anonymous_file
 
 #: The locations of the jobs that this interpreter has started, however their blocks have ended.
 _started: set[str] = set()
@@ -80,6 +82,14 @@ class Session:
         assert self._peer
         self._peer.check()
         return self._peer
+
+    def call(self, call: object) -> None:
+        """Makes a call that has neither data nor a result, and belongs to no step."""
+        with anonymous_file() as file, contextlib.closing(self.peer().request(call, file)) as responses:
+            list(responses)
+
+    def revise(self, revision: int | None, send: Callable[[], object]) -> None:
+        send()
 
     def place(self, name: str, computation: Mapping[str, Any], keys: Iterable[str], is_in_scope: bool) -> StagePlace:
         """`keys` are those of the stage's inputs."""

@@ -180,3 +180,45 @@ def test_tasks_get_a_module_as_the_kernel_has_imported_it(site: Site) -> None:
     edit = "open('helper.py', 'w').write('def value(_): return 22')"
     block = "with standin.Job() as job: assert job.map(helper.value, [0]) == [1]"
     assert kernel(site, "import helper", edit, block).out == "1111\n"
+
+
+def check_block(expected: list[int]) -> str:
+    return f"with standin.Job() as job: assert {WORK.format('range(1, 4)')} == {expected}"
+
+
+def test_a_resume_continues_the_latest_version_although_an_older_one_has_more_results(site: Site) -> None:
+    site.touch("fixed")
+    cells = [scaled("1"), check_block([1, 2, 3]) + "\ntypo", scaled("10"), check_block([10, 20, 30])]
+    cells += ["os.remove('fixed')", scaled("100"), check_block([]), "open('fixed', 'w')", scaled("1000")]
+    assert kernel(site, *cells, "%env STANDIN_RESUME=true", check_block([100, 200, 3000])).out == "110111101111\n"
+
+
+def test_a_job_that_is_opened_again_keeps_the_complete_work_of_a_failed_cell(site: Site) -> None:
+    cell = f"{OPEN}; {STAGE.format('[1, 2]')}"
+    assert kernel(site, cell + "; typo", cell).out == "101\n"
+    assert (take_runs(site), kept_jobs(site)) == (["1", "2"], [])
+
+
+def test_a_trial_uses_only_its_share_of_equal_inputs(site: Site) -> None:
+    kernel(site, BLOCK.format("[1, 1, 1, 3]"), BLOCK.format("[1]"), "open('fixed', 'w')", BLOCK.format("[1, 1, 1, 3]"))
+    assert (take_runs(site), kept_jobs(site)) == (["1", "1", "1", "3"], [])
+
+
+def test_a_revision_applies_in_the_directory_that_a_later_stage_selects(site: Site) -> None:
+    revised = BLOCK.format("[1]").replace("job: ", "job: job.revise(1); ")
+    assert kernel(site, BLOCK.format("[1]") + "\ntypo", revised + "\ntypo", revised).out == "1001\n"
+    assert take_runs(site) == ["1", "1"]
+
+
+def test_a_trial_of_a_scope_leaves_the_stages_of_an_unfinished_one(site: Site) -> None:
+    block = "with standin.Job() as job: job.scope(part, {})"
+    cells = [f"def part(count): return {STAGE.format('range(count)')}", block.format(4), block.format(1)]
+    assert kernel(site, *cells, "open('fixed', 'w')", block.format(4)).out == "110111\n"
+    assert (take_runs(site), kept_jobs(site)) == (["0", "0", "1", "2", "3"], [])
+
+
+def test_a_used_result_does_not_return_after_a_stage_that_continues_other_work(site: Site) -> None:
+    block = BLOCK + "; assert job.once(lambda: os.path.exists('fixed')) == {}"
+    cells = [block.format("range(4)", 0), block.format("[0]", False), "open('fixed', 'w')"]
+    assert kernel(site, *cells, block.format("range(4)", True)).out == "10111\n"
+    assert (take_runs(site), kept_jobs(site)) == (["0", "1", "2", "3"], [])
