@@ -297,9 +297,8 @@ impl FileStamper {
         let mut doubts = vec![];
         for stamp in stamps {
             let is_written = matches!(stamp.effect(), Some(TaskEffect::Rewritten | TaskEffect::Created));
-            let difference = self
-                .compare(stamp)
-                .filter(|it| *it == FileDifference::Missing || !is_written || is_own(stamp));
+            let may_change = is_written && stamp.role != FileRole::Possible && !is_own(stamp);
+            let difference = self.compare(stamp).filter(|it| *it == FileDifference::Missing || !may_change);
             let doubt = match difference {
                 Some(FileDifference::Missing) => {
                     "is missing, but the task that has written it is not repeated"
