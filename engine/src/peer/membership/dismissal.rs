@@ -159,7 +159,7 @@ impl Shared {
         self.nodes_of(|_, m| any_answers && m.standing == Standing::Down)
     }
 
-    /// The members that had left a moment before this one began to: to be restarted, maybe. They could not go on
+    /// The members that left shortly before this one began to leave, perhaps for a restart. They could not continue
     /// without this disk. Those that leave at the same time have all done their work.
     fn may_be_back(&self, begun: Mono) -> Vec<NodeId> {
         let now = self.own.now();
