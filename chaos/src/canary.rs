@@ -22,13 +22,14 @@ const SEEN_BY_THE_MODEL: [Mistake; 4] = [
 ];
 
 /// No known seed exposes these in a whole cluster. Unit tests and the lease model inject and detect them.
-const LEFT_TO_UNIT_TESTS: [Mistake; 7] = [
+const LEFT_TO_UNIT_TESTS: [Mistake; 8] = [
     Mistake::LeaderVotesItselfOut,
     Mistake::SilentConnectionKept,
     Mistake::LongerLeaseNotRecorded,
     Mistake::ShorterLeaseRecordedEarly,
     Mistake::AmbiguousStageReused,
     Mistake::SupersededWorkReused,
+    Mistake::PassedOverWorkReused,
     Mistake::CrashesForgottenInNewRun,
 ];
 

@@ -101,6 +101,7 @@ variants! {
         AmbiguousStageReused,
         ResultTakenTwice,
         SupersededWorkReused,
+        PassedOverWorkReused,
         CrashesForgottenInNewRun,
         ShortageChargedToTask,
     }

@@ -123,7 +123,7 @@ class InteractiveSession(Session):
             peer = self.peer()
             if entry and self._jobs:
                 self._jobs[-1].ledger.add(entry)
-            return StagePlace(name, peer, resumes, entry)
+            return StagePlace(name, peer, resumes, entry, is_interactive=True)
 
     def note_start(self, stage: StagePlace, responses: ResponseStream) -> None:
         super().note_start(stage, responses)

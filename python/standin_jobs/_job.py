@@ -299,7 +299,7 @@ class Job:
             _add_code(computation, writer, modules, session.is_positional)
             described = self._describe(computation, function, len(items))
             place = session.place(name, described, keys, self._steps.is_in_scope)
-            call["computation"] = described | {"resumes": place.resumes}
+            call["computation"] = described | place.reuse
             writer.finish(self._environment(modules, computation, place))
             responses = self._steps.request(place.peer, {"stage": call}, file)
         if self._steps.is_in_scope:
@@ -474,7 +474,7 @@ class Job:
         # The end of a scope deletes its stages, so one with other parameters must not select their directory.
         place = session.place(name, described, [json.dumps(described["parameters"], sort_keys=True)], not is_outermost)
         mark_work(place.marks, 0)
-        call: dict[str, object] = {"name": name, "computation": described | {"resumes": place.resumes}}
+        call: dict[str, object] = {"name": name, "computation": described | place.reuse}
         if session.is_positional:
             call["bindings"] = bindings_check(name, functools.partial(function, *state))
         with self._steps.claim():

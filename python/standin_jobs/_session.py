@@ -31,6 +31,12 @@ class StagePlace:
     resumes: bool = False
     #: Only a notebook's job without settings has one, outside of scopes.
     entry: LedgerEntry | None = None
+    is_interactive: bool = False
+
+    @property
+    def reuse(self) -> dict[str, bool]:
+        """What the peer needs to know beside the computation."""
+        return {"resumes": self.resumes, "is_interactive": self.is_interactive}
 
     @property
     def marks(self) -> str | None:

@@ -193,6 +193,13 @@ def test_a_resume_continues_the_latest_version_although_an_older_one_has_more_re
     assert kernel(site, *cells, "%env STANDIN_RESUME=true", check_block([100, 200, 3000])).out == "110111101111\n"
 
 
+def test_a_resume_in_an_open_job_continues_the_latest_version(site: Site) -> None:
+    site.touch("fixed")
+    work = WORK.format("range(1, 4)")
+    cells = [OPEN, scaled("1"), work, "os.remove('fixed')", scaled("10"), work, "open('fixed', 'w')", scaled("100")]
+    assert kernel(site, *cells, "%env STANDIN_RESUME=true", f"assert {work} == [10, 20, 300]").out == "11111101111\n"
+
+
 def test_a_job_that_is_opened_again_keeps_the_complete_work_of_a_failed_cell(site: Site) -> None:
     cell = f"{OPEN}; {STAGE.format('[1, 2]')}"
     assert kernel(site, cell + "; typo", cell).out == "101\n"

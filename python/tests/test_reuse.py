@@ -393,6 +393,24 @@ def test_a_kept_result_precedes_the_progress_of_other_code(site: Site) -> None:
     assert site.python(STANDIN_RESUME="true").exits(0, "1 reused") == "[1]\n"
 
 
+def test_a_resume_takes_no_result_that_a_version_in_between_has_begun_to_replace(site: Site) -> None:
+    script = """
+        def work(n):
+            return {}
+        with standin.Job() as job:
+            print(job.map(work, [1, 2, 3], attempts=1, concurrency=1))
+            assert os.path.exists("done")
+        """
+    site.run(script.format("n")).exits(1)
+    interrupted = site.run(script.format("10 * n if n < 3 else (log('runs', n), wait_for('never'))"))
+    wait_until("the last task has started", lambda: site.lines("runs"))
+    interrupted.signal_group(signal.SIGINT)
+    interrupted.exits(130)
+    site.touch("done")
+    site.write(script.format("100 * n"))
+    assert site.python(STANDIN_RESUME="true").exits(0, "1 again, because a version in between") == "[10, 20, 300]\n"
+
+
 def test_an_edited_grid_reuses_its_fits(site: Site) -> None:
     script = """
         import joblib

@@ -15,7 +15,7 @@ mod superseded;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{EarlierStage, Found, GroupSelection, Rejection, ReuseCatalog};
+pub use catalog::{EarlierStage, Found, GroupSelection, LaterVersions, Rejection, ReuseCatalog};
 pub use computation::{Computation, Declaration, Digest, digest};
 pub use record::{Inheritance, InheritedRange, StagePlace, StageRecord};
 pub use runs::{DeclaredRuns, Redo, RunAdmission, RunRequest, RunTerms};

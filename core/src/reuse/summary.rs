@@ -58,6 +58,11 @@ impl Rejection {
             Self::Code(names) => {
                 format!("because {}; to keep the results, stop and {}", have_changed(names), wording.resume)
             }
+            Self::PassedOver => {
+                "because a version in between has begun to replace their results; to keep those, stop, \
+                                 and first run the version that has computed them"
+                    .into()
+            }
             Self::Parameters(names) if wording.ignore.is_empty() => {
                 format!("because {}", have_changed(names))
             }

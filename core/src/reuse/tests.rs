@@ -36,6 +36,9 @@ struct StoredStages {
     refused: &'static str,
     /// Whether the next run ends before any of its tasks has finished.
     is_interrupted: bool,
+    /// The inputs that the next run does not finish.
+    unfinished: &'static str,
+    is_interactive: bool,
     /// Whether the user asks to drop unused work, and the results that the last stage would delete.
     drops: bool,
     superseded: BTreeMap<String, TaskSet>,
@@ -57,20 +60,28 @@ impl StoredStages {
         ReuseCatalog::new(earlier.collect())
     }
 
+    fn inputs_of(&self, keys: &[String]) -> Vec<(String, Vec<Digest>)> {
+        let stages = self.stages.iter().filter(|(key, ..)| keys.contains(key));
+        stages.map(|(key, _, inputs)| (key.clone(), digests(inputs))).collect()
+    }
+
     /// Runs these stages. For each task, it returns the run that has computed its result, or a dot if that is this run.
     fn run(&mut self, stages: &[(&str, &'static str)]) -> String {
         self.run += 1;
         let (mut catalog, mut lines) = (self.catalog(), vec![]);
         for ((declaration, inputs), count) in stages.iter().zip(1..) {
-            let own = declare(declaration);
-            let GroupSelection { groups, rejected } = catalog.select(&own, self.resumes);
+            let own = Declaration { is_interactive: self.is_interactive, ..declare(declaration) };
+            let GroupSelection { groups, later, rejected } = catalog.select(&own, self.resumes);
             self.rejection = rejected.into_iter().next().map(|(_, why)| why);
             for group in &groups {
-                let keys = catalog.unindexed(*group);
-                let lists = self.stages.iter().filter(|(key, ..)| keys.contains(key));
-                catalog.index(*group, lists.map(|(key, _, inputs)| (key.clone(), digests(inputs))).collect());
+                let lists = self.inputs_of(&catalog.unindexed(*group));
+                catalog.index(*group, lists);
             }
-            let mut found = catalog.find(&groups, &digests(inputs), inputs.as_bytes());
+            for group in later.groups() {
+                let Some(keys) = catalog.without_own_inputs(group) else { continue };
+                catalog.index_own_inputs(group, self.inputs_of(&keys));
+            }
+            let mut found = catalog.find(&groups, &later, &digests(inputs), inputs.as_bytes());
             let is_refused = |(_, input): &(&mut Option<Found>, char)| self.refused.contains(*input);
             let mut dropped = Vec::from_iter(
                 found.iter_mut().zip(inputs.chars()).filter(is_refused).flat_map(|it| it.0.take()),
@@ -85,12 +96,11 @@ impl StoredStages {
             self.superseded = catalog.superseded_results(&inheritance);
             catalog.note_taken(&inheritance);
             let key = StagePlace { family: "f", run: self.run, count, retry: 0 }.key();
-            if self.is_interrupted {
-                self.undone.insert(
-                    key.clone(),
-                    (0..).zip(&found).filter(|it| it.1.is_none()).map(|it| it.0).collect(),
-                );
-            }
+            let tasks = (0..).zip(&found).zip(inputs.chars());
+            let undone = tasks.filter(|((_, found), input)| {
+                found.is_none() && (self.is_interrupted || self.unfinished.contains(*input))
+            });
+            self.undone.insert(key.clone(), undone.map(|((task, _), _)| task).collect());
             self.stages.push((key, record(own.computation, inputs, inheritance), inputs));
         }
         let obsolete = self.catalog().obsolete();
@@ -145,6 +155,59 @@ fn changed_code_or_a_new_parameter_keeps_results_only_in_a_resume() {
         assert_eq!(store.rejection, Some(Rejection::Code(vec![name.into()])));
         store.resumes = true;
         assert_eq!(store.run(&[(edited, "ab")]), "11", "unclaimed results stay");
+    }
+}
+
+/// The first version has computed `abcd`. The second one runs without a resume, and leaves `unfinished`.
+fn after_an_edit(edited: (&str, &'static str), unfinished: &'static str) -> StoredStages {
+    let mut store = StoredStages::default();
+    store.run(&[("K=6 f=1", "abcd")]);
+    store.unfinished = unfinished;
+    store.run(&[edited]);
+    StoredStages { resumes: true, unfinished: "", ..store }
+}
+
+#[test]
+fn a_resume_takes_nothing_that_a_version_in_between_has_passed_over() {
+    for edited in ["K=6 f=2", "K=6 LOW=1 f=1"] {
+        let mut store = after_an_edit((edited, "abc"), "bc");
+        store.is_interrupted = true;
+        for _ in 0..3 {
+            assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2..1", "{edited}");
+            assert_eq!(store.rejection, Some(Rejection::PassedOver));
+        }
+    }
+    make(Some(Mistake::PassedOverWorkReused));
+    assert_eq!(after_an_edit(("K=6 f=2", "abc"), "bc").run(&[("K=6 f=3", "abcd")]), "2111");
+}
+
+#[test]
+fn work_that_was_passed_over_returns_as_the_messages_advise() {
+    assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "bcd").run(&[("K=6 f=2", "abcd")]), "2111");
+    assert_eq!(after_an_edit(("K=7 f=2", "abcd"), "bcd").run(&[("-K f=3", "abcd")]), "2111");
+    let mut store = after_an_edit(("K=6 f=2", "abcd"), "bcd");
+    store.resumes = false;
+    assert_eq!(store.run(&[("K=6 f=1", "abcd")]), "1111");
+    store.resumes = true;
+    assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "1111");
+}
+
+#[test]
+fn a_version_that_has_computed_nothing_or_has_resumed_passes_over_nothing() {
+    assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "abcd").run(&[("K=6 f=3", "abcd")]), "1111");
+    let mut store = StoredStages { resumes: true, ..StoredStages::default() };
+    store.run(&[("f=1", "ab"), ("f=1", "ab")]);
+    assert_eq!(store.run(&[("f=2", "ac")]), "1.");
+    assert_eq!(store.run(&[("f=3", "abc"), ("f=3", "ab")]), "112 11");
+}
+
+#[test]
+fn only_in_an_interactive_run_is_a_later_use_of_the_name_a_later_version() {
+    for (is_interactive, expected) in [(false, "11"), (true, "1.")] {
+        let mut store = StoredStages { is_interactive, resumes: true, ..StoredStages::default() };
+        store.run(&[("f=1", "ab"), ("f=2", "ab")]);
+        store.undone.insert("f.1.2.0".into(), TaskSet::from_iter([1]));
+        assert_eq!(store.run(&[("f=3", "ab")]), expected);
     }
 }
 

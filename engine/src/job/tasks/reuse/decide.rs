@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_bytes::ByteBuf;
-use standin_core::reuse::{Digest, Found, Inheritance, Rejection, ReuseCatalog, ReuseSummary};
+use standin_core::reuse::{Digest, Found, Inheritance, LaterVersions, Rejection, ReuseCatalog, ReuseSummary};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
@@ -65,14 +65,14 @@ pub(super) async fn decide(
     };
     let selection = lock(&catalog).select(&declared.declaration, declared.run.request.resumes);
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
-    decider.found = decider.find(&selection.groups, decider.digests.clone()).await?;
+    decider.found = decider.find(&selection.groups, &selection.later, decider.digests.clone()).await?;
     decider.take_unfinished_scope().await?;
     for (group, why) in selection.rejected {
         decider.count_rejected(group, why).await?;
     }
     decider.apply_redo();
     decider.drop_refused().await?;
-    let added = decider.follow_added_tasks(&selection.groups).await?;
+    let added = decider.follow_added_tasks(&selection.groups, &selection.later).await?;
     let started = decider.started_before().await?;
     let mut decision = decider.finish(started);
     decision.inheritance.added = added;
@@ -114,22 +114,37 @@ impl Decider<'_> {
         Ok((key, digests))
     }
 
+    /// Reads the inputs of these stages, and gives them to the catalog with `add`.
+    async fn index(
+        &self,
+        group: usize,
+        keys: Vec<String>,
+        add: fn(&mut ReuseCatalog, usize, Vec<(String, Vec<Digest>)>),
+    ) -> Result<(), JobError> {
+        let reads = Vec::from_iter(keys.into_iter().map(|key| self.inputs_of(key).boxed()));
+        let inputs: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+        let count = inputs.iter().fold(0_u32, |sum, (_, digests)| sum.saturating_add(digests.len() as u32));
+        let catalog = self.catalog.clone();
+        compute(count, move || add(&mut lock(&catalog), group, inputs)).await
+    }
+
     async fn find(
         &self,
         groups: &[usize],
+        later: &LaterVersions,
         digests: Arc<Vec<Digest>>,
     ) -> Result<Vec<Option<Found>>, JobError> {
         for group in groups.iter().copied() {
             let keys = lock(&self.catalog).unindexed(group);
-            let reads = Vec::from_iter(keys.into_iter().map(|key| self.inputs_of(key).boxed()));
-            let inputs: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
-            let count =
-                inputs.iter().fold(0_u32, |sum, (_, digests)| sum.saturating_add(digests.len() as u32));
-            let catalog = self.catalog.clone();
-            compute(count, move || lock(&catalog).index(group, inputs)).await?;
+            self.index(group, keys, ReuseCatalog::index).await?;
         }
-        let (catalog, groups, list) = (self.catalog.clone(), groups.to_vec(), self.stage.plan.digest.clone());
-        compute(digests.len() as u32, move || lock(&catalog).find(&groups, &digests, &list)).await
+        for group in Vec::from_iter(later.groups()) {
+            let Some(keys) = lock(&self.catalog).without_own_inputs(group) else { continue };
+            self.index(group, keys, ReuseCatalog::index_own_inputs).await?;
+        }
+        let (catalog, list) = (self.catalog.clone(), self.stage.plan.digest.clone());
+        let (groups, later) = (groups.to_vec(), later.clone());
+        compute(digests.len() as u32, move || lock(&catalog).find(&groups, &later, &digests, &list)).await
     }
 
     /// The scope then has the new parameters as its holder, so its result is never found under the old ones.
@@ -156,7 +171,7 @@ impl Decider<'_> {
         if self.summary.rejected.is_some() || self.found.iter().all(Option::is_some) {
             return Ok(());
         }
-        let unused = self.find(&[group], self.digests.clone()).await?;
+        let unused = self.find(&[group], &LaterVersions::default(), self.digests.clone()).await?;
         let count =
             self.found.iter().zip(unused).filter(|(own, other)| own.is_none() && other.is_some()).count();
         self.summary.rejected = (count > 0).then_some((count, why));
@@ -221,7 +236,11 @@ impl Decider<'_> {
     }
 
     /// Adds the tasks that the inherited ones have added, with their own stored work. Returns their inputs.
-    async fn follow_added_tasks(&mut self, groups: &[usize]) -> Result<Vec<ByteBuf>, JobError> {
+    async fn follow_added_tasks(
+        &mut self,
+        groups: &[usize],
+        later: &LaterVersions,
+    ) -> Result<Vec<ByteBuf>, JobError> {
         if !lock(&self.catalog).stages().any(|stage| stage.remainder.has_added_tasks) {
             return Ok(vec![]);
         }
@@ -247,7 +266,7 @@ impl Decider<'_> {
                 added.extend(append_new(&mut digests, &mut seen, list.remove(&task).unwrap_or_default())?);
             }
             first = self.found.len();
-            let found = self.find(groups, Arc::new(digests)).await?;
+            let found = self.find(groups, later, Arc::new(digests)).await?;
             self.found.extend(found);
         }
         Ok(added)

@@ -109,6 +109,13 @@ impl Parameters {
         self
     }
 
+    /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. If a run has used the name
+    /// with several versions, a resume continues the last one instead of the first.
+    pub fn interactive(mut self) -> Self {
+        self.declaration.is_interactive = true;
+        self
+    }
+
     /// For a scope whose stages all declare their own parameters: continues an unfinished scope of this name even if
     /// these parameters or the code have changed, so that each stage decides what it reuses. It has no effect on a
     /// name that a run uses more than once.

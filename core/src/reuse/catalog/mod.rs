@@ -10,10 +10,14 @@
 //! takes the place of another with a different value is a change. A result precedes any progress. Equal inputs keep
 //! their order, because a task can read its index.
 
+mod versions;
+
 use rangemap::RangeMap;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::versions::LaterVersions;
+use self::versions::OwnInputs;
 use super::computation::Relation;
 use super::{Computation, Declaration, Digest, Inheritance, InheritedRange, StagePlace, StageRecord};
 use crate::canary::{Mistake, made};
@@ -64,12 +68,15 @@ struct StageGroup {
     stages: Vec<usize>,
     index: BTreeSet<IndexedInput>,
     is_indexed: bool,
+    own_inputs: Option<OwnInputs>,
 }
 
 /// Why the results of an earlier stage are not reused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rejection {
     Code(Vec<String>),
+    /// A version in between has begun to compute them again.
+    PassedOver,
     /// Several earlier stages would match, and they differ in these parameters.
     Ambiguous(Vec<String>),
     Parameters(Vec<String>),
@@ -82,6 +89,7 @@ const MAX_REJECTED: usize = 8;
 pub struct GroupSelection {
     /// The groups whose work may be reused, starting with the best.
     pub groups: Vec<usize>,
+    pub later: LaterVersions,
     /// The most similar other groups that still hold work, starting with the closest.
     pub rejected: Vec<(usize, Rejection)>,
 }
@@ -112,7 +120,8 @@ impl ReuseCatalog {
         for (at, stage) in earlier.iter().enumerate() {
             groups.entry(&stage.record.computation).or_default().push(at);
         }
-        let group = |stages| StageGroup { stages, index: BTreeSet::new(), is_indexed: false };
+        let group =
+            |stages| StageGroup { stages, index: BTreeSet::new(), is_indexed: false, own_inputs: None };
         let mut groups = Vec::from_iter(groups.into_values().map(group));
         groups.sort_by_key(|group| group.stages[0]);
         let stage = |mut stored: EarlierStage| {
@@ -289,19 +298,28 @@ impl ReuseCatalog {
             }
         }
         groups.sort_unstable();
+        let others = groups.iter().filter(|(_, has_other_code, _)| *has_other_code);
+        let later = self.later_versions(own, &Vec::from_iter(others.map(|(.., group)| *group)));
+        rejected.extend(later.replaced_groups().map(|group| (0, Rejection::PassedOver, group)));
         rejected.sort_unstable_by_key(|(differences, _, group)| (*differences, *group));
-        let mut holds_work = |group: usize| {
-            (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
-        };
         GroupSelection {
-            groups: groups.into_iter().map(|(.., group)| group).filter(|group| holds_work(*group)).collect(),
+            groups: groups
+                .into_iter()
+                .map(|(.., group)| group)
+                .filter(|group| self.holds_work(*group))
+                .collect(),
+            later,
             rejected: rejected
                 .into_iter()
                 .map(|(_, why, group)| (group, why))
-                .filter(|(group, _)| holds_work(*group))
+                .filter(|(group, _)| self.holds_work(*group))
                 .take(MAX_REJECTED)
                 .collect(),
         }
+    }
+
+    fn holds_work(&mut self, group: usize) -> bool {
+        (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
     }
 
     /// What differs in the version that has computed or holds this work.
@@ -342,7 +360,13 @@ impl ReuseCatalog {
     ///
     /// Equal inputs keep their order, because their tasks may differ by their index. Only if the list has changed do
     /// they take any work that is left.
-    pub fn find(&mut self, groups: &[usize], digests: &[Digest], list: &[u8]) -> Vec<Option<Found>> {
+    pub fn find(
+        &mut self,
+        groups: &[usize],
+        later: &LaterVersions,
+        digests: &[Digest],
+        list: &[u8],
+    ) -> Vec<Option<Found>> {
         let mut found = vec![None; digests.len()];
         let mut stale = vec![];
         let (first, last) = (Found { stage: 0, task: 0 }, Found { stage: u32::MAX, task: u32::MAX });
@@ -350,11 +374,14 @@ impl ReuseCatalog {
         for equal in order.chunk_by(|a, b| digests[*a as usize] == digests[*b as usize]) {
             let digest = digests[equal[0] as usize];
             let has_work = |it: &Found| self.is_result(*it) || self.progress(*it).is_some();
-            let all = &self.groups;
+            let this = &*self;
             let entries = |from: u32, to: u32| {
-                let range =
-                    move |group: usize| all[group].index.range((digest, from, first)..=(digest, to, last));
-                groups.iter().flat_map(move |group| range(*group).map(move |entry| (*group, *entry)))
+                let range = move |group: usize| {
+                    this.groups[group].index.range((digest, from, first)..=(digest, to, last))
+                };
+                let all =
+                    groups.iter().flat_map(move |group| range(*group).map(move |entry| (*group, *entry)));
+                all.filter(move |(group, (.., it))| !this.is_passed_over(later, *group, &digest, *it))
             };
             for (task, nth) in equal.iter().zip(0..) {
                 // A result precedes progress, which a run may have saved before the user chose to keep that result.
