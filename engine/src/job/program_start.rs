@@ -38,7 +38,7 @@ impl ProgramStart {
     pub(super) fn own(program: Option<&Path>, arguments: ProcessArguments) -> Option<Self> {
         let launched = std::env::var(LAUNCHED_VARIABLE).ok()?;
         let (path, file) = match program {
-            Some(program) => (std::path::absolute(program).ok()?, std::path::absolute(program).ok()?),
+            Some(program) => std::path::absolute(program).map(|path| (path.clone(), path)).ok()?,
             // The executable's own name changes when it is rebuilt, and is shared by the links to it.
             None => {
                 let file = std::env::current_exe().ok()?;

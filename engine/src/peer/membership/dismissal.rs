@@ -149,7 +149,7 @@ impl Shared {
 
     /// The members that are not up, and of which one may need this peer to continue the cluster.
     async fn others_that_may_go_on(&self, begun: Mono) -> Vec<NodeId> {
-        let restarting = self.may_be_back(begun);
+        let restarting = self.restarting_members(begun);
         if !restarting.is_empty() {
             return restarting;
         }
@@ -161,7 +161,7 @@ impl Shared {
 
     /// The members that left shortly before this one began to leave, perhaps for a restart. They could not continue
     /// without this disk. Those that leave at the same time have all done their work.
-    fn may_be_back(&self, begun: Mono) -> Vec<NodeId> {
+    fn restarting_members(&self, begun: Mono) -> Vec<NodeId> {
         let now = self.own.now();
         let before = now.since(begun) + self.own.timing.heartbeat;
         // A peer that still waits for permission to stop is not restarting.
