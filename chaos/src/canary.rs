@@ -29,7 +29,7 @@ const LEFT_TO_UNIT_TESTS: [Mistake; 8] = [
     Mistake::ShorterLeaseRecordedEarly,
     Mistake::AmbiguousStageReused,
     Mistake::SupersededWorkReused,
-    Mistake::PassedOverWorkReused,
+    Mistake::ReplacedVersionReused,
     Mistake::CrashesForgottenInNewRun,
 ];
 

@@ -101,7 +101,7 @@ variants! {
         AmbiguousStageReused,
         ResultTakenTwice,
         SupersededWorkReused,
-        PassedOverWorkReused,
+        ReplacedVersionReused,
         CrashesForgottenInNewRun,
         ShortageChargedToTask,
     }

@@ -411,6 +411,32 @@ def test_a_resume_takes_no_result_that_a_version_in_between_has_begun_to_replace
     assert site.python(STANDIN_RESUME="true").exits(0, "1 again, because a version in between") == "[10, 20, 300]\n"
 
 
+@pytest.mark.parametrize("call", ["job.iterate(step, [])", "job.scope(lambda: job.map(work, [1, 2, 3], attempts=1))"])
+@pytest.mark.parametrize("edit", ["typo", "log('waits', n) or wait_for('done') or n"])
+def test_a_version_that_has_computed_nothing_costs_no_loop_or_scope(site: Site, call: str, edit: str) -> None:
+    script = f"""
+        def work(n):
+            return {{}}
+        def step(number, state):
+            state = state + job.map(work, [number + 1], attempts=1)
+            return standin.Break(state) if number == 2 else state
+        with standin.Job() as job:
+            print({call})
+            assert os.path.exists("done")
+        """
+    site.run(script.format("-n")).exits(1)
+    rejecting = site.run(script.format(edit))
+    if edit == "typo":
+        rejecting.exits(70, "typo")
+        site.write(script.format("n"))
+    else:
+        wait_until("a task has started", lambda: site.lines("waits"))
+        rejecting.signal_group(signal.SIGINT)
+        rejecting.exits(130, "to keep the results")
+    site.touch("done")
+    assert site.python(STANDIN_RESUME="true").exits(0) == "[-1, -2, -3]\n"
+
+
 def test_an_edited_grid_reuses_its_fits(site: Site) -> None:
     script = """
         import joblib

@@ -49,6 +49,15 @@ pub struct StageRecord {
     /// The tasks that have succeeded in the stages that this one retries.
     pub skipped: TaskSet,
     pub inheritance: Inheritance,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_code: Option<Verdict>,
+}
+
+/// What a stage has done with the work that other code had stored for its inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    Kept,
+    Rejected,
 }
 
 /// Consecutive tasks whose results are those of consecutive tasks of an earlier stage.

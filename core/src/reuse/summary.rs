@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Rejection;
+use super::{Rejection, Verdict};
 
 const NAMES_SHOWN: usize = 4;
 
@@ -58,9 +58,9 @@ impl Rejection {
             Self::Code(names) => {
                 format!("because {}; to keep the results, stop and {}", have_changed(names), wording.resume)
             }
-            Self::PassedOver => {
-                "because a version in between has begun to replace their results; to keep those, stop, \
-                                 and first run the version that has computed them"
+            Self::Replaced => {
+                "because a version in between has begun to replace their results; to keep those, stop, and \
+                               first run the last version that has used them"
                     .into()
             }
             Self::Parameters(names) if wording.ignore.is_empty() => {
@@ -86,6 +86,13 @@ impl ReuseSummary {
     /// Whether the line says more than how much is reused.
     pub fn has_reasons(&self) -> bool {
         !self.changes.is_empty() || self.redone > 0 || self.rejected.is_some() || !self.refusals.is_empty()
+    }
+
+    pub fn verdict(&self) -> Option<Verdict> {
+        match self.rejected {
+            Some((_, Rejection::Code(_))) => Some(Verdict::Rejected),
+            _ => (!self.changes.is_empty()).then_some(Verdict::Kept),
+        }
     }
 
     /// `name` is the name of the stage.

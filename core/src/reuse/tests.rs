@@ -38,6 +38,8 @@ struct StoredStages {
     is_interrupted: bool,
     /// The inputs that the next run does not finish.
     unfinished: &'static str,
+    /// Whether all unfinished tasks have saved their progress.
+    saves_progress: bool,
     is_interactive: bool,
     /// Whether the user asks to drop unused work, and the results that the last stage would delete.
     drops: bool,
@@ -54,15 +56,22 @@ impl StoredStages {
     fn catalog(&self) -> ReuseCatalog {
         let earlier = self.stages.iter().map(|(key, record, _)| {
             let undone = self.undone.get(key).cloned().unwrap_or_default();
-            let remainder = StageRemainder { total: record.count, undone, ..StageRemainder::default() };
+            let saved = undone.iter().filter(|_| self.saves_progress);
+            let progress = saved.map(|task| (task, Payload::Inline(ByteBuf::new()))).collect();
+            let remainder =
+                StageRemainder { total: record.count, undone, progress, ..StageRemainder::default() };
             EarlierStage { key: key.clone(), record: record.clone(), remainder }
         });
         ReuseCatalog::new(earlier.collect())
     }
 
-    fn inputs_of(&self, keys: &[String]) -> Vec<(String, Vec<Digest>)> {
-        let stages = self.stages.iter().filter(|(key, ..)| keys.contains(key));
-        stages.map(|(key, _, inputs)| (key.clone(), digests(inputs))).collect()
+    fn find(&self, catalog: &mut ReuseCatalog, candidates: &Candidates, inputs: &str) -> Vec<Option<Found>> {
+        for group in &candidates.groups {
+            let keys = catalog.unindexed(*group);
+            let lists = self.stages.iter().filter(|(key, ..)| keys.contains(key));
+            catalog.index(*group, lists.map(|(key, _, inputs)| (key.clone(), digests(inputs))).collect());
+        }
+        catalog.find(candidates, &digests(inputs), inputs.as_bytes())
     }
 
     /// Runs these stages. For each task, it returns the run that has computed its result, or a dot if that is this run.
@@ -71,17 +80,17 @@ impl StoredStages {
         let (mut catalog, mut lines) = (self.catalog(), vec![]);
         for ((declaration, inputs), count) in stages.iter().zip(1..) {
             let own = Declaration { is_interactive: self.is_interactive, ..declare(declaration) };
-            let GroupSelection { groups, later, rejected } = catalog.select(&own, self.resumes);
-            self.rejection = rejected.into_iter().next().map(|(_, why)| why);
-            for group in &groups {
-                let lists = self.inputs_of(&catalog.unindexed(*group));
-                catalog.index(*group, lists);
+            let GroupSelection { candidates, rejected } = catalog.select(&own, self.resumes);
+            self.rejection = rejected.first().map(|(_, why)| why.clone());
+            let mut found = self.find(&mut catalog, &candidates, inputs);
+            let mut summary = ReuseSummary::default();
+            for (group, why) in rejected {
+                let unused =
+                    self.find(&mut catalog, &Candidates { groups: vec![group], restarted: vec![] }, inputs);
+                let is_needed = found.iter().zip(unused).any(|(own, other)| own.is_none() && other.is_some());
+                summary.rejected = summary.rejected.or(is_needed.then_some((1, why)));
             }
-            for group in later.groups() {
-                let Some(keys) = catalog.without_own_inputs(group) else { continue };
-                catalog.index_own_inputs(group, self.inputs_of(&keys));
-            }
-            let mut found = catalog.find(&groups, &later, &digests(inputs), inputs.as_bytes());
+            summary.changes.extend(found.iter().flatten().flat_map(|found| catalog.changes(&own, *found)));
             let is_refused = |(_, input): &(&mut Option<Found>, char)| self.refused.contains(*input);
             let mut dropped = Vec::from_iter(
                 found.iter_mut().zip(inputs.chars()).filter(is_refused).flat_map(|it| it.0.take()),
@@ -101,7 +110,9 @@ impl StoredStages {
                 found.is_none() && (self.is_interrupted || self.unfinished.contains(*input))
             });
             self.undone.insert(key.clone(), undone.map(|((task, _), _)| task).collect());
-            self.stages.push((key, record(own.computation, inputs, inheritance), inputs));
+            let record =
+                StageRecord { other_code: summary.verdict(), ..record(own.computation, inputs, inheritance) };
+            self.stages.push((key, record, inputs));
         }
         let obsolete = self.catalog().obsolete();
         self.stages.retain(|(key, ..)| !obsolete.contains(key));
@@ -119,6 +130,7 @@ fn record(computation: Computation, inputs: &str, inheritance: Inheritance) -> S
         inputs: Payload::Inline(ByteBuf::new()),
         skipped: TaskSet::default(),
         inheritance,
+        other_code: None,
     }
 }
 
@@ -168,32 +180,49 @@ fn after_an_edit(edited: (&str, &'static str), unfinished: &'static str) -> Stor
 }
 
 #[test]
-fn a_resume_takes_nothing_that_a_version_in_between_has_passed_over() {
+fn a_resume_takes_nothing_of_a_version_that_another_has_begun_to_replace() {
     for edited in ["K=6 f=2", "K=6 LOW=1 f=1"] {
         let mut store = after_an_edit((edited, "abc"), "bc");
         store.is_interrupted = true;
         for _ in 0..3 {
-            assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2..1", "{edited}");
-            assert_eq!(store.rejection, Some(Rejection::PassedOver));
+            assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2...", "{edited}");
+            assert_eq!(store.rejection, Some(Rejection::Replaced));
         }
     }
-    make(Some(Mistake::PassedOverWorkReused));
+    assert_eq!(after_an_edit(("K=6 LOW=1 f=2", "abcd"), "").run(&[("K=6 LOW=2 f=2", "abcd")]), "....");
+    make(Some(Mistake::ReplacedVersionReused));
     assert_eq!(after_an_edit(("K=6 f=2", "abc"), "bc").run(&[("K=6 f=3", "abcd")]), "2111");
 }
 
 #[test]
-fn work_that_was_passed_over_returns_as_the_messages_advise() {
-    assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "bcd").run(&[("K=6 f=2", "abcd")]), "2111");
+fn rejected_work_returns_as_the_messages_advise() {
+    let mut store = after_an_edit(("K=6 f=2", "abcd"), "bcd");
+    assert_eq!(store.run(&[("K=6 f=2", "ab")]), "21");
+    assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2111");
     assert_eq!(after_an_edit(("K=7 f=2", "abcd"), "bcd").run(&[("-K f=3", "abcd")]), "2111");
     let mut store = after_an_edit(("K=6 f=2", "abcd"), "bcd");
     store.resumes = false;
-    assert_eq!(store.run(&[("K=6 f=1", "abcd")]), "1111");
+    assert_eq!(store.run(&[("K=6 f=1", "b")]), "1");
     store.resumes = true;
     assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "1111");
 }
 
 #[test]
-fn a_version_that_has_computed_nothing_or_has_resumed_passes_over_nothing() {
+fn a_resume_prefers_the_progress_that_it_has_rejected_to_its_own() {
+    let mut store = StoredStages { saves_progress: true, is_interrupted: true, ..StoredStages::default() };
+    store.run(&[("f=1", "a")]);
+    assert_eq!(store.run(&[("f=2", "a")]), ".");
+    store.resumes = true;
+    assert_eq!(store.run(&[("f=2", "a")]), "1");
+}
+
+#[test]
+fn a_version_that_has_only_had_other_inputs_replaces_nothing() {
+    assert_eq!(after_an_edit(("K=6 f=2", "xy"), "").run(&[("K=6 f=3", "abx")]), "112");
+}
+
+#[test]
+fn a_version_that_has_computed_nothing_or_has_resumed_replaces_nothing() {
     assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "abcd").run(&[("K=6 f=3", "abcd")]), "1111");
     let mut store = StoredStages { resumes: true, ..StoredStages::default() };
     store.run(&[("f=1", "ab"), ("f=1", "ab")]);

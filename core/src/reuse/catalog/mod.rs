@@ -16,8 +16,7 @@ use rangemap::RangeMap;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::versions::LaterVersions;
-use self::versions::OwnInputs;
+pub use self::versions::Maturity;
 use super::computation::Relation;
 use super::{Computation, Declaration, Digest, Inheritance, InheritedRange, StagePlace, StageRecord};
 use crate::canary::{Mistake, made};
@@ -51,6 +50,7 @@ struct CatalogStage {
     holders: RangeMap<u32, usize>,
     /// Set once it is known to hold no work.
     is_spent: bool,
+    loop_maturity: Option<Maturity>,
 }
 
 /// A task of an earlier stage.
@@ -68,7 +68,6 @@ struct StageGroup {
     stages: Vec<usize>,
     index: BTreeSet<IndexedInput>,
     is_indexed: bool,
-    own_inputs: Option<OwnInputs>,
 }
 
 /// Why the results of an earlier stage are not reused.
@@ -76,7 +75,7 @@ struct StageGroup {
 pub enum Rejection {
     Code(Vec<String>),
     /// A version in between has begun to compute them again.
-    PassedOver,
+    Replaced,
     /// Several earlier stages would match, and they differ in these parameters.
     Ambiguous(Vec<String>),
     Parameters(Vec<String>),
@@ -85,11 +84,17 @@ pub enum Rejection {
 /// A reason for repeated work is sought in this many groups, because the inputs of each must be read.
 const MAX_REJECTED: usize = 8;
 
-#[derive(Debug, Default)]
-pub struct GroupSelection {
+#[derive(Debug, Clone, Default)]
+pub struct Candidates {
     /// The groups whose work may be reused, starting with the best.
     pub groups: Vec<usize>,
-    pub later: LaterVersions,
+    /// Those that have started again where others have work. A resume undoes that, so their progress comes last.
+    pub restarted: Vec<usize>,
+}
+
+#[derive(Debug, Default)]
+pub struct GroupSelection {
+    pub candidates: Candidates,
     /// The most similar other groups that still hold work, starting with the closest.
     pub rejected: Vec<(usize, Rejection)>,
 }
@@ -120,8 +125,7 @@ impl ReuseCatalog {
         for (at, stage) in earlier.iter().enumerate() {
             groups.entry(&stage.record.computation).or_default().push(at);
         }
-        let group =
-            |stages| StageGroup { stages, index: BTreeSet::new(), is_indexed: false, own_inputs: None };
+        let group = |stages| StageGroup { stages, index: BTreeSet::new(), is_indexed: false };
         let mut groups = Vec::from_iter(groups.into_values().map(group));
         groups.sort_by_key(|group| group.stages[0]);
         let stage = |mut stored: EarlierStage| {
@@ -134,7 +138,15 @@ impl ReuseCatalog {
             }
             unfinished.add_all(&remainder.progress.iter().map(|(task, _)| *task).collect());
             let origins = record.inheritance.origins.iter().map(|key| positions.get(key).copied()).collect();
-            CatalogStage { stored, origins, done, unfinished, holders: RangeMap::new(), is_spent: false }
+            CatalogStage {
+                stored,
+                origins,
+                done,
+                unfinished,
+                holders: RangeMap::new(),
+                is_spent: false,
+                loop_maturity: None,
+            }
         };
         let mut catalog = Self { stages: earlier.into_iter().map(stage).collect(), positions, groups };
         for at in (0..catalog.stages.len()).rev() {
@@ -286,40 +298,35 @@ impl ReuseCatalog {
                 compatible.drain(..).map(|group| (0, Rejection::Ambiguous(conflicts.clone()), group)),
             );
         }
-        let mut groups = vec![];
-        for (group, is_other) in
-            same.into_iter().map(|it| (it, false)).chain(compatible.into_iter().map(|it| (it, true)))
-        {
-            let code = own.changed_version(self.computation(group));
-            if code.is_empty() || resumes || !own.requires_same_code {
-                groups.push((is_other, !code.is_empty(), group));
+        let versions =
+            same.into_iter().chain(compatible).map(|it| (it, own.changed_version(self.computation(it))));
+        let (same_code, other_code): (Vec<_>, Vec<_>) = versions.partition(|(_, code)| code.is_empty());
+        let (same_code, mut kept) = (Vec::from_iter(same_code.into_iter().map(|(group, _)| group)), vec![]);
+        for (group, code) in other_code {
+            if self.is_replaced(own, group, &same_code) {
+                rejected.push((0, Rejection::Replaced, group));
+            } else if resumes || !own.requires_same_code {
+                kept.push(group);
             } else {
                 rejected.push((0, Rejection::Code(code), group));
             }
         }
-        groups.sort_unstable();
-        let others = groups.iter().filter(|(_, has_other_code, _)| *has_other_code);
-        let later = self.later_versions(own, &Vec::from_iter(others.map(|(.., group)| *group)));
-        rejected.extend(later.replaced_groups().map(|group| (0, Rejection::PassedOver, group)));
+        let has_restarted = |new: &usize| kept.iter().any(|old| self.has_rejected(own, *new, *old));
+        let restarted = same_code.iter().copied().filter(has_restarted).collect();
         rejected.sort_unstable_by_key(|(differences, _, group)| (*differences, *group));
+        let mut holds_work = |group: usize| {
+            (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
+        };
+        let groups = same_code.into_iter().chain(kept).filter(|group| holds_work(*group)).collect();
         GroupSelection {
-            groups: groups
-                .into_iter()
-                .map(|(.., group)| group)
-                .filter(|group| self.holds_work(*group))
-                .collect(),
-            later,
+            candidates: Candidates { groups, restarted },
             rejected: rejected
                 .into_iter()
                 .map(|(_, why, group)| (group, why))
-                .filter(|(group, _)| self.holds_work(*group))
+                .filter(|(group, _)| holds_work(*group))
                 .take(MAX_REJECTED)
                 .collect(),
         }
-    }
-
-    fn holds_work(&mut self, group: usize) -> bool {
-        (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
     }
 
     /// What differs in the version that has computed or holds this work.
@@ -360,43 +367,33 @@ impl ReuseCatalog {
     ///
     /// Equal inputs keep their order, because their tasks may differ by their index. Only if the list has changed do
     /// they take any work that is left.
-    pub fn find(
-        &mut self,
-        groups: &[usize],
-        later: &LaterVersions,
-        digests: &[Digest],
-        list: &[u8],
-    ) -> Vec<Option<Found>> {
+    pub fn find(&mut self, candidates: &Candidates, digests: &[Digest], list: &[u8]) -> Vec<Option<Found>> {
+        let Candidates { groups, restarted } = candidates;
         let mut found = vec![None; digests.len()];
         let mut stale = vec![];
         let (first, last) = (Found { stage: 0, task: 0 }, Found { stage: u32::MAX, task: u32::MAX });
         let order = if groups.is_empty() { vec![] } else { by_digest(digests) };
         for equal in order.chunk_by(|a, b| digests[*a as usize] == digests[*b as usize]) {
             let digest = digests[equal[0] as usize];
-            let has_work = |it: &Found| self.is_result(*it) || self.progress(*it).is_some();
-            let this = &*self;
+            let has_work = |it: &Found| self.maturity(*it) != Maturity::Nothing;
+            let all = &self.groups;
             let entries = |from: u32, to: u32| {
-                let range = move |group: usize| {
-                    this.groups[group].index.range((digest, from, first)..=(digest, to, last))
-                };
-                let all =
-                    groups.iter().flat_map(move |group| range(*group).map(move |entry| (*group, *entry)));
-                all.filter(move |(group, (.., it))| !this.is_passed_over(later, *group, &digest, *it))
+                let range =
+                    move |group: usize| all[group].index.range((digest, from, first)..=(digest, to, last));
+                groups.iter().flat_map(move |group| range(*group).map(move |entry| (*group, *entry)))
             };
             for (task, nth) in equal.iter().zip(0..) {
                 // A result precedes progress, which a run may have saved before the user chose to keep that result.
                 let mut best = None;
                 for (group, entry @ (.., it)) in entries(nth, nth) {
-                    let rank = (
-                        !has_work(&it),
-                        !self.is_result(it),
-                        groups.iter().position(|other| *other == group),
-                    );
+                    let maturity = self.maturity(it);
+                    let is_undone = maturity != Maturity::Result && restarted.contains(&group);
+                    let rank = (maturity, is_undone, groups.iter().position(|other| *other == group));
                     if self.origin_of(it).is_none() {
                         stale.push((group, entry));
                     } else if best.is_none_or(|(other, _)| rank < other) {
                         best = Some((rank, it));
-                        if self.is_result(it) {
+                        if maturity == Maturity::Result {
                             break;
                         }
                     }

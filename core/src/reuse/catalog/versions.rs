@@ -1,116 +1,86 @@
-//! Which of several earlier versions of the code a resume continues.
+//! Which of several versions of the code a resume continues.
 //!
-//! A run that requires the same code computes an input again although an older version has work for it. From then on
-//! that work is *passed over*: no third version takes it. The version that holds it still does, and so does the later
-//! one if the user resumes it instead. A version that has neither a result nor progress, as after a typo, passes over
-//! nothing.
+//! A stage that requires the same code computes its inputs again although an older version has work for them, and
+//! records that [`Verdict`]. The older version is then *replaced*: no third version takes any of its work. That ends when
+//! the older version runs again, or when the user resumes the newer one. A version that has neither a result nor
+//! progress, as after a typo, replaces nothing.
 
-use std::collections::BTreeMap;
-
-use super::{Found, ReuseCatalog};
+use super::{CatalogStage, Found, ReuseCatalog};
 use crate::canary::{Mistake, made};
 use crate::reuse::computation::Relation;
-use crate::reuse::{Declaration, Digest};
+use crate::reuse::{Declaration, Verdict};
 
-/// A run, and a use of the name in it.
-type Moment = (u64, u64);
-
-/// The inputs for which the stages of a group have inherited no result, each with the last such stage.
-pub(super) type OwnInputs = BTreeMap<Digest, Moment>;
-
-/// For groups with other code, the later groups that may have passed over their work.
-#[derive(Debug, Clone, Default)]
-pub struct LaterVersions {
-    by_group: BTreeMap<usize, Vec<usize>>,
-    orders_uses: bool,
+/// How far the work of a task or a loop has come, starting with the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Maturity {
+    Result,
+    Progress,
+    Nothing,
 }
 
-impl LaterVersions {
-    /// The groups that [`ReuseCatalog::index_own_inputs`] needs before a search.
-    pub fn groups(&self) -> impl Iterator<Item = usize> {
-        self.by_group.values().flatten().copied()
-    }
-
-    pub(super) fn replaced_groups(&self) -> impl Iterator<Item = usize> {
-        self.by_group.keys().copied()
-    }
-
-    fn is_later(&self, one: Moment, other: Moment) -> bool {
-        if self.orders_uses { one > other } else { one.0 > other.0 }
+impl CatalogStage {
+    fn has_computed(&self) -> bool {
+        match self.loop_maturity {
+            Some(maturity) => maturity != Maturity::Nothing,
+            None => !self.done.is_empty() || !self.stored.remainder.progress.is_empty(),
+        }
     }
 }
 
 impl ReuseCatalog {
-    fn moment(&self, stage: usize) -> Moment {
-        let (run, count, _) = self.stages[stage].stored.position();
-        (run, count)
+    pub fn has_computed(&self) -> bool {
+        self.stages.iter().any(CatalogStage::has_computed)
     }
 
-    fn moments(&self, group: usize) -> impl Iterator<Item = Moment> {
-        self.groups[group].stages.iter().map(|at| self.moment(*at))
+    /// In a family of loops, the keys of those whose maturity can decide between versions, and is not known yet.
+    pub fn unexamined_loops(&self) -> Vec<String> {
+        let loops = self.stages.iter().filter(|it| it.loop_maturity.is_none() && !it.done.is_empty());
+        loops.filter(|_| self.groups.len() > 1).map(|it| it.stored.key.clone()).collect()
     }
 
-    fn has_computed(&self, group: usize) -> bool {
-        let mut stages = self.groups[group].stages.iter().map(|at| &self.stages[*at]);
-        stages.any(|stage| !stage.done.is_empty() || !stage.stored.remainder.progress.is_empty())
-    }
-
-    /// `others` are the groups with other code whose work `own` may take.
-    pub(super) fn later_versions(&mut self, own: &Declaration, others: &[usize]) -> LaterVersions {
-        let mut later = LaterVersions { orders_uses: own.is_interactive, ..LaterVersions::default() };
-        // Other stages always take the work of older code.
-        if !(own.requires_same_code || own.is_interactive) || made(Mistake::PassedOverWorkReused) {
-            return later;
+    /// Until then, a loop counts as a result from its start.
+    pub fn note_loop(&mut self, key: &str, maturity: Maturity) {
+        if let Some(at) = self.positions.get(key) {
+            self.stages[*at].loop_maturity = Some(maturity);
         }
-        let older = Vec::from_iter(others.iter().copied().filter(|group| self.holds_work(*group)));
-        for group in others.iter().copied().filter(|group| self.has_computed(*group)) {
-            let version =
-                Declaration { computation: self.computation(group).clone(), ..Declaration::default() };
-            let last = self.moments(group).max().unwrap_or_default();
-            for old in older.iter().copied().filter(|old| *old != group) {
-                // A version with other parameters has not rejected the code.
-                if self.moments(old).any(|moment| later.is_later(last, moment))
-                    && !matches!(version.relate(self.computation(old)), Relation::Changed(_))
-                {
-                    later.by_group.entry(old).or_default().push(group);
-                }
-            }
+    }
+
+    pub(super) fn maturity(&self, found: Found) -> Maturity {
+        match self.origin_of(found).and_then(|(origin, _)| self.stages[origin].loop_maturity) {
+            Some(maturity) => maturity,
+            None if self.is_result(found) => Maturity::Result,
+            None if self.progress(found).is_some() => Maturity::Progress,
+            None => Maturity::Nothing,
         }
-        later
     }
 
-    /// The stages whose inputs [`ReuseCatalog::index_own_inputs`] needs, unless it has had them.
-    pub fn without_own_inputs(&self, group: usize) -> Option<Vec<String>> {
-        let group = Some(&self.groups[group]).filter(|group| group.own_inputs.is_none())?;
-        Some(group.stages.iter().map(|at| self.stages[*at].stored.key.clone()).collect())
+    fn stages_of(&self, group: usize) -> impl Iterator<Item = &CatalogStage> {
+        self.groups[group].stages.iter().map(|at| &self.stages[*at])
     }
 
-    /// Takes the keys of those stages, each with the digests of all its inputs.
-    pub fn index_own_inputs(&mut self, group: usize, inputs: Vec<(String, Vec<Digest>)>) {
-        let mut own = OwnInputs::new();
-        for (key, digests) in inputs {
-            let Some(at) = self.positions.get(&key).copied() else { continue };
-            let (record, moment) = (&self.stages[at].stored.record, self.moment(at));
-            for (digest, task) in digests.into_iter().zip(0..) {
-                if record.inheritance.source_of(task).is_none() && !record.skipped.contains(task) {
-                    own.entry(digest).and_modify(|last| *last = moment.max(*last)).or_insert(moment);
-                }
-            }
+    /// Whether the last verdict of the group `new` on the work of `old` is to compute it again.
+    pub(super) fn has_rejected(&self, own: &Declaration, new: usize, old: usize) -> bool {
+        let last = self.stages_of(old).map(|it| it.stored.position()).max().unwrap_or_default();
+        let later = self.stages_of(new).map(|it| &it.stored).filter(|it| it.position() > last);
+        let verdicts = later.filter_map(|stage| match stage.position() {
+            position @ (run, ..) if run > last.0 => Some((position, stage.record.other_code?)),
+            // A stage takes nothing from its own run.
+            position => own.is_interactive.then_some((position, Verdict::Rejected)),
+        });
+        if verdicts.max_by_key(|(position, _)| *position).is_none_or(|(_, it)| it != Verdict::Rejected) {
+            return false;
         }
-        self.groups[group].own_inputs = Some(own);
+        let (computation, old) = (self.computation(new).clone(), self.computation(old));
+        let new = Declaration { computation, ..Declaration::default() };
+        !matches!(new.relate(old), Relation::Changed(_)) && !new.changed_version(old).is_empty()
     }
 
-    /// `found` is the work that `group` holds for `input`.
-    pub(super) fn is_passed_over(
-        &self,
-        later: &LaterVersions,
-        group: usize,
-        input: &Digest,
-        found: Found,
-    ) -> bool {
-        let versions = later.by_group.get(&group).into_iter().flatten();
-        let mut moments =
-            versions.filter_map(|version| self.groups[*version].own_inputs.as_ref()?.get(input));
-        moments.any(|moment| later.is_later(*moment, self.moment(found.stage as usize)))
+    /// `same_code` are the groups that `own` continues, so they are no third version.
+    pub(super) fn is_replaced(&self, own: &Declaration, old: usize, same_code: &[usize]) -> bool {
+        let mut others = (0..self.groups.len()).filter(|it| *it != old && !same_code.contains(it));
+        !made(Mistake::ReplacedVersionReused)
+            && others.any(|new| {
+                self.has_rejected(own, new, old) && self.stages_of(new).any(CatalogStage::has_computed)
+            })
     }
 }

@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_bytes::ByteBuf;
-use standin_core::reuse::{Digest, Found, Inheritance, LaterVersions, Rejection, ReuseCatalog, ReuseSummary};
+use standin_core::reuse::{Candidates, Digest, Found, Inheritance, Rejection, ReuseCatalog, ReuseSummary};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Arc, Mutex};
@@ -63,16 +63,19 @@ pub(super) async fn decide(
     let Some(catalog) = declared.catalog(stage).await? else {
         return Ok(ReuseDecision { summary, ..ReuseDecision::default() });
     };
+    if declared.is_loop && declared.compares_versions() {
+        declared.run.examine_loops(&stage.peer, &catalog).await?;
+    }
     let selection = lock(&catalog).select(&declared.declaration, declared.run.request.resumes);
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
-    decider.found = decider.find(&selection.groups, &selection.later, decider.digests.clone()).await?;
+    decider.found = decider.find(&selection.candidates, decider.digests.clone()).await?;
     decider.take_unfinished_scope().await?;
     for (group, why) in selection.rejected {
         decider.count_rejected(group, why).await?;
     }
     decider.apply_redo();
     decider.drop_refused().await?;
-    let added = decider.follow_added_tasks(&selection.groups, &selection.later).await?;
+    let added = decider.follow_added_tasks(&selection.candidates).await?;
     let started = decider.started_before().await?;
     let mut decision = decider.finish(started);
     decision.inheritance.added = added;
@@ -114,37 +117,23 @@ impl Decider<'_> {
         Ok((key, digests))
     }
 
-    /// Reads the inputs of these stages, and gives them to the catalog with `add`.
-    async fn index(
-        &self,
-        group: usize,
-        keys: Vec<String>,
-        add: fn(&mut ReuseCatalog, usize, Vec<(String, Vec<Digest>)>),
-    ) -> Result<(), JobError> {
-        let reads = Vec::from_iter(keys.into_iter().map(|key| self.inputs_of(key).boxed()));
-        let inputs: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
-        let count = inputs.iter().fold(0_u32, |sum, (_, digests)| sum.saturating_add(digests.len() as u32));
-        let catalog = self.catalog.clone();
-        compute(count, move || add(&mut lock(&catalog), group, inputs)).await
-    }
-
     async fn find(
         &self,
-        groups: &[usize],
-        later: &LaterVersions,
+        candidates: &Candidates,
         digests: Arc<Vec<Digest>>,
     ) -> Result<Vec<Option<Found>>, JobError> {
-        for group in groups.iter().copied() {
+        for group in candidates.groups.iter().copied() {
             let keys = lock(&self.catalog).unindexed(group);
-            self.index(group, keys, ReuseCatalog::index).await?;
+            let reads = Vec::from_iter(keys.into_iter().map(|key| self.inputs_of(key).boxed()));
+            let inputs: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+            let count =
+                inputs.iter().fold(0_u32, |sum, (_, digests)| sum.saturating_add(digests.len() as u32));
+            let catalog = self.catalog.clone();
+            compute(count, move || lock(&catalog).index(group, inputs)).await?;
         }
-        for group in Vec::from_iter(later.groups()) {
-            let Some(keys) = lock(&self.catalog).without_own_inputs(group) else { continue };
-            self.index(group, keys, ReuseCatalog::index_own_inputs).await?;
-        }
-        let (catalog, list) = (self.catalog.clone(), self.stage.plan.digest.clone());
-        let (groups, later) = (groups.to_vec(), later.clone());
-        compute(digests.len() as u32, move || lock(&catalog).find(&groups, &later, &digests, &list)).await
+        let (catalog, candidates, list) =
+            (self.catalog.clone(), candidates.clone(), self.stage.plan.digest.clone());
+        compute(digests.len() as u32, move || lock(&catalog).find(&candidates, &digests, &list)).await
     }
 
     /// The scope then has the new parameters as its holder, so its result is never found under the old ones.
@@ -171,7 +160,8 @@ impl Decider<'_> {
         if self.summary.rejected.is_some() || self.found.iter().all(Option::is_some) {
             return Ok(());
         }
-        let unused = self.find(&[group], &LaterVersions::default(), self.digests.clone()).await?;
+        let candidates = Candidates { groups: vec![group], ..Candidates::default() };
+        let unused = self.find(&candidates, self.digests.clone()).await?;
         let count =
             self.found.iter().zip(unused).filter(|(own, other)| own.is_none() && other.is_some()).count();
         self.summary.rejected = (count > 0).then_some((count, why));
@@ -236,11 +226,7 @@ impl Decider<'_> {
     }
 
     /// Adds the tasks that the inherited ones have added, with their own stored work. Returns their inputs.
-    async fn follow_added_tasks(
-        &mut self,
-        groups: &[usize],
-        later: &LaterVersions,
-    ) -> Result<Vec<ByteBuf>, JobError> {
+    async fn follow_added_tasks(&mut self, candidates: &Candidates) -> Result<Vec<ByteBuf>, JobError> {
         if !lock(&self.catalog).stages().any(|stage| stage.remainder.has_added_tasks) {
             return Ok(vec![]);
         }
@@ -266,7 +252,7 @@ impl Decider<'_> {
                 added.extend(append_new(&mut digests, &mut seen, list.remove(&task).unwrap_or_default())?);
             }
             first = self.found.len();
-            let found = self.find(groups, later, Arc::new(digests)).await?;
+            let found = self.find(candidates, Arc::new(digests)).await?;
             self.found.extend(found);
         }
         Ok(added)

@@ -2,9 +2,11 @@
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use serde::de::IgnoredAny;
 use serde_bytes::ByteBuf;
 use standin_core::reuse::{
-    Digest, EarlierStage, Inheritance, InheritedRange, ReuseCatalog, RunTerms, StagePlace, StageRecord,
+    Digest, EarlierStage, Inheritance, InheritedRange, Maturity, ReuseCatalog, RunTerms, StagePlace,
+    StageRecord,
 };
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -20,11 +22,13 @@ use crate::job::scheduler::messages::{
 use crate::job::scheduler::{OUTCOME_STAGE, log_of_parked};
 use crate::job::scheduler_actor::{CurrentRound, EnterRun, WholeLog, ask};
 use crate::job::tasks::fetch::{FETCHES_IN_FLIGHT, plan_fetch};
+use crate::job::tasks::iterate::RoundOutcome;
 use crate::job::tasks::reader::{ReadOutcome, read_archive, read_parked};
 use crate::job::tasks::scope::round_prefix;
 use crate::job::{JobError, codec, values};
 use crate::limits::JOB_POLL;
 use crate::peer::Peer;
+use crate::util::lock::lock;
 
 /// The number of small values that are read concurrently.
 const READS_IN_FLIGHT: usize = 16;
@@ -165,6 +169,36 @@ impl CurrentRun {
             Ok::<_, JobError>(Arc::new(Mutex::new(catalog)))
         };
         Ok(Some(catalog.get_or_try_init(load).await?.clone()))
+    }
+
+    /// Tells the catalog of a family of loops how far each has come.
+    pub(super) async fn examine_loops(
+        &self,
+        peer: &Peer,
+        catalog: &Mutex<ReuseCatalog>,
+    ) -> Result<(), JobError> {
+        let keys = lock(catalog).unexamined_loops();
+        for key in keys {
+            let maturity = self.loop_maturity(peer, &key).await?;
+            lock(catalog).note_loop(&key, maturity);
+        }
+        Ok(())
+    }
+
+    async fn loop_maturity(&self, peer: &Peer, key: &str) -> Result<Maturity, JobError> {
+        if let Some((1.., outcome)) = unless_gone(latest_outcome(peer, key).await)?.flatten() {
+            let is_running =
+                matches!(codec::decode(&outcome), Ok(RoundOutcome::<IgnoredAny, IgnoredAny>::Ok(_)));
+            return Ok(if is_running { Maturity::Progress } else { Maturity::Result });
+        }
+        let first_step = round_prefix(key, 1);
+        let families = self.families.range(first_step.clone()..).map(|(family, _)| family);
+        for family in Vec::from_iter(families.take_while(|family| family.starts_with(&first_step))) {
+            if self.catalog(peer, family, 0).await?.is_some_and(|inner| lock(&inner).has_computed()) {
+                return Ok(Maturity::Progress);
+            }
+        }
+        Ok(Maturity::Nothing)
     }
 
     /// The lists of inputs that a stage's tasks have added, in the order of its log.

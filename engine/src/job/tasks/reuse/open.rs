@@ -92,6 +92,11 @@ impl DeclaredStage {
         StagePlace::parse(&self.key).unwrap_or(StagePlace { family: "", run: 0, count: 0, retry: 0 })
     }
 
+    /// Whether an earlier run of this program may have rejected the work of other code.
+    pub(super) fn compares_versions(&self) -> bool {
+        self.declaration.requires_same_code || self.declaration.is_interactive
+    }
+
     /// The last run that has asked to compute the whole stage again, or 0.
     pub(super) fn redone_in(&self) -> u64 {
         self.root_name.as_ref().and_then(|name| self.run.terms.redone.get(name)).copied().unwrap_or_default()
@@ -180,6 +185,7 @@ async fn propose(stage: &ActiveStage, declared: &DeclaredStage) -> Result<StageL
         inputs: inputs.clone(),
         skipped: plan.succeeded.clone(),
         inheritance,
+        other_code: summary.verdict(),
     };
     let record = store(stage, "record", codec::encode(&record)?, INLINE_RECORD_BYTES).await?;
     let spec = StageSpec { count: if declared.is_loop { 0 } else { total }, inherited, ..stage.spec() };
