@@ -213,7 +213,7 @@ pub fn locally<'a>(
     match unused[..] {
         [] if kept.is_empty() => refuse(
             "no job of this program and working directory is kept. To resume one that `standin jobs` lists, name it \
-             with --dir",
+             with --dir. If it was started without `standin run`, start it that way again, with STANDIN_RESUME=true",
             &[StartNew],
         ),
         [] if matching.is_empty() => {
