@@ -8,7 +8,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help setup demo bank dist test test-all test-rust test-docs test-python test-real test-long test-long-soak \
 	test-long-campaigns test-long-command test-long-network test-long-autoscaling test-long-waves test-long-mission \
-	test-released test-upgrade test-dist mission golden chaos measure scale bench bench-quick \
+	test-long-repetitions test-released test-upgrade test-dist mission golden chaos measure scale bench bench-quick \
 	bench-jobs bench-python bench-guard check check-format check-lints check-docs check-licences check-scripts check-api \
 	check-fresh check-platforms audit api fix
 # The tests must not compete with each other.
@@ -88,7 +88,7 @@ test-long:
 	@scripts/dev scripts/test long $(ONE)
 else
 test-long: setup test-long-soak test-long-campaigns test-long-command test-long-network test-long-autoscaling
-test-long: test-long-waves test-long-mission $(RELEASES:%=test-long-release-%) test-upgrade
+test-long: test-long-repetitions test-long-waves test-long-mission $(RELEASES:%=test-long-release-%) test-upgrade
 endif
 test-long: ## runs test-upgrade and all test-long-... parts, each of which takes under an hour (ONE=text as for test)
 
@@ -99,6 +99,9 @@ test-long-soak: ## runs the soak tests of the library and the Python package, an
 
 test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs
 	@STANDIN_REAL=1 scripts/dev scripts/test campaigns chaos::everyday
+
+test-long-repetitions: ## repeats the longest simulated cluster tests with more orders of events
+	@STANDIN_REAL=1 scripts/dev scripts/test repetitions raft-tests::
 
 test-long-command: setup ## runs the slow tests of the command: on ssh hosts, and under systemd, Slurm and Kubernetes
 	@scripts/dev scripts/test long standin::evening

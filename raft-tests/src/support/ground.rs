@@ -51,7 +51,7 @@ pub fn seed_from_name(test: &str) -> u64 {
 }
 
 /// How often to repeat what differs each time and is the same in both commands: a few times in `make test`, and more
-/// often in `make test-real`.
+/// often in `make test-real` or `make test-long-repetitions`.
 pub fn repeated(everyday: u64, thorough: u64) -> u64 {
     if is_real() { thorough } else { everyday }
 }
