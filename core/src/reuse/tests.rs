@@ -1,6 +1,7 @@
 //! The rules of reuse, on a store in memory whose results say which task has computed them.
 
 use serde_bytes::ByteBuf;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::*;
@@ -214,6 +215,34 @@ fn a_resume_prefers_the_progress_that_it_has_rejected_to_its_own() {
     assert_eq!(store.run(&[("f=2", "a")]), ".");
     store.resumes = true;
     assert_eq!(store.run(&[("f=2", "a")]), "1");
+}
+
+#[test]
+fn a_rejection_in_one_turn_of_a_sweep_covers_the_others() {
+    for (code, expected) in [(3, ["2", "."]), (2, ["2", "1"])] {
+        let mut store = StoredStages::default();
+        store.run(&[("K=1 f=1", "a"), ("K=2 f=1", "a")]);
+        store.run(&[("K=1 f=2", "a")]);
+        store.resumes = true;
+        let [first, second] = [1, 2].map(|turn| format!("K={turn} f={code}"));
+        assert_eq!(store.run(&[(&first, "a"), (&second, "a")]), expected.join(" "));
+    }
+}
+
+#[test]
+fn a_resume_continues_the_loop_with_the_most_rounds() {
+    for (rounds, expected) in [([9, 2], 1), ([2, 2], 1), ([2, 9], 2)] {
+        let mut store = StoredStages::default();
+        store.run(&[("f=1", "a")]);
+        store.run(&[("f=2", "a")]);
+        let mut catalog = store.catalog();
+        for (key, rounds) in ["f.1.1.0", "f.2.1.0"].into_iter().zip(rounds) {
+            catalog.note_loop(key, Maturity::Progress(Reverse(rounds)));
+        }
+        let candidates = catalog.select(&declare("f=2"), true).candidates;
+        let found = store.find(&mut catalog, &candidates, "a")[0].unwrap();
+        assert_eq!(catalog.holder(found).position().0, expected, "{rounds:?}");
+    }
 }
 
 #[test]

@@ -303,7 +303,7 @@ impl ReuseCatalog {
         let (same_code, other_code): (Vec<_>, Vec<_>) = versions.partition(|(_, code)| code.is_empty());
         let (same_code, mut kept) = (Vec::from_iter(same_code.into_iter().map(|(group, _)| group)), vec![]);
         for (group, code) in other_code {
-            if self.is_replaced(own, group, &same_code) {
+            if self.is_replaced(own, group) {
                 rejected.push((0, Rejection::Replaced, group));
             } else if resumes || !own.requires_same_code {
                 kept.push(group);
@@ -313,6 +313,7 @@ impl ReuseCatalog {
         }
         let has_restarted = |new: &usize| kept.iter().any(|old| self.has_rejected(own, *new, *old));
         let restarted = same_code.iter().copied().filter(has_restarted).collect();
+        rejected.retain(|(.., group)| self.has_group_computed(*group) || self.has_inherited(*group));
         rejected.sort_unstable_by_key(|(differences, _, group)| (*differences, *group));
         let mut holds_work = |group: usize| {
             (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))

@@ -1,9 +1,11 @@
 //! Which of several versions of the code a resume continues.
 //!
 //! A stage that requires the same code computes its inputs again although an older version has work for them, and
-//! records that [`Verdict`]. The older version is then *replaced*: no third version takes any of its work. That ends when
-//! the older version runs again, or when the user resumes the newer one. A version that has neither a result nor
+//! records that [`Verdict`]. The older version is then *replaced*: no third version takes any of its work. That ends
+//! when the older version runs again, or when the user resumes the newer one. A version that has neither a result nor
 //! progress, as after a typo, replaces nothing.
+
+use std::cmp::Reverse;
 
 use super::{CatalogStage, Found, ReuseCatalog};
 use crate::canary::{Mistake, made};
@@ -14,7 +16,8 @@ use crate::reuse::{Declaration, Verdict};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Maturity {
     Result,
-    Progress,
+    /// With the number of a loop's complete rounds. The progress of a task cannot be compared, and has 0.
+    Progress(Reverse<u64>),
     Nothing,
 }
 
@@ -49,7 +52,7 @@ impl ReuseCatalog {
         match self.origin_of(found).and_then(|(origin, _)| self.stages[origin].loop_maturity) {
             Some(maturity) => maturity,
             None if self.is_result(found) => Maturity::Result,
-            None if self.progress(found).is_some() => Maturity::Progress,
+            None if self.progress(found).is_some() => Maturity::Progress(Reverse(0)),
             None => Maturity::Nothing,
         }
     }
@@ -67,20 +70,34 @@ impl ReuseCatalog {
             // A stage takes nothing from its own run.
             position => own.is_interactive.then_some((position, Verdict::Rejected)),
         });
-        if verdicts.max_by_key(|(position, _)| *position).is_none_or(|(_, it)| it != Verdict::Rejected) {
-            return false;
-        }
-        let (computation, old) = (self.computation(new).clone(), self.computation(old));
-        let new = Declaration { computation, ..Declaration::default() };
-        !matches!(new.relate(old), Relation::Changed(_)) && !new.changed_version(old).is_empty()
+        verdicts.max_by_key(|(position, _)| *position).is_some_and(|(_, it)| it == Verdict::Rejected)
     }
 
-    /// `same_code` are the groups that `own` continues, so they are no third version.
-    pub(super) fn is_replaced(&self, own: &Declaration, old: usize, same_code: &[usize]) -> bool {
-        let mut others = (0..self.groups.len()).filter(|it| *it != old && !same_code.contains(it));
-        !made(Mistake::ReplacedVersionReused)
-            && others.any(|new| {
-                self.has_rejected(own, new, old) && self.stages_of(new).any(CatalogStage::has_computed)
-            })
+    pub(super) fn has_group_computed(&self, group: usize) -> bool {
+        self.stages_of(group).any(CatalogStage::has_computed)
+    }
+
+    pub(super) fn has_inherited(&self, group: usize) -> bool {
+        self.stages_of(group).any(|stage| !stage.stored.record.inheritance.results.is_empty())
+    }
+
+    /// Whether `new` is a version between `old` and `own`. With other parameters, as in another turn of a sweep, only
+    /// the code can show that.
+    fn is_third_version(&self, own: &Declaration, new: usize, old: usize) -> bool {
+        let version = Declaration { computation: self.computation(new).clone(), ..Declaration::default() };
+        let is_changed = |one: &Declaration, other| matches!(one.relate(other), Relation::Changed(_));
+        let (new, old) = (self.computation(new), self.computation(old));
+        let differs_from_own =
+            !own.changed_version(new).is_empty() || (is_changed(own, new) && !is_changed(&version, old));
+        differs_from_own && !version.changed_version(old).is_empty()
+    }
+
+    pub(super) fn is_replaced(&self, own: &Declaration, old: usize) -> bool {
+        let has_replaced = |new: usize| {
+            self.has_rejected(own, new, old)
+                && self.has_group_computed(new)
+                && self.is_third_version(own, new, old)
+        };
+        !made(Mistake::ReplacedVersionReused) && (0..self.groups.len()).any(has_replaced)
     }
 }

@@ -8,6 +8,7 @@ use standin_core::reuse::{
     Digest, EarlierStage, Inheritance, InheritedRange, Maturity, ReuseCatalog, RunTerms, StagePlace,
     StageRecord,
 };
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -186,16 +187,16 @@ impl CurrentRun {
     }
 
     async fn loop_maturity(&self, peer: &Peer, key: &str) -> Result<Maturity, JobError> {
-        if let Some((1.., outcome)) = unless_gone(latest_outcome(peer, key).await)?.flatten() {
+        if let Some((round @ 1.., outcome)) = unless_gone(latest_outcome(peer, key).await)?.flatten() {
             let is_running =
                 matches!(codec::decode(&outcome), Ok(RoundOutcome::<IgnoredAny, IgnoredAny>::Ok(_)));
-            return Ok(if is_running { Maturity::Progress } else { Maturity::Result });
+            return Ok(if is_running { Maturity::Progress(Reverse(round)) } else { Maturity::Result });
         }
         let first_step = round_prefix(key, 1);
         let families = self.families.range(first_step.clone()..).map(|(family, _)| family);
         for family in Vec::from_iter(families.take_while(|family| family.starts_with(&first_step))) {
             if self.catalog(peer, family, 0).await?.is_some_and(|inner| lock(&inner).has_computed()) {
-                return Ok(Maturity::Progress);
+                return Ok(Maturity::Progress(Reverse(0)));
             }
         }
         Ok(Maturity::Nothing)
