@@ -22,15 +22,16 @@ pub const SCENARIO: Scenario = Scenario { command: "data", play: |seed, trace| B
 const DISK_USE: &str = "disk_use_follows_reachable_data";
 const DRAINS: &str = "a_drain_loses_nothing";
 const VALUES: u64 = 120;
-const VALUE_BYTES: u64 = 30_000;
+const VALUE_BYTES: u64 = 240_000;
 /// What a disk may hold apart from values: the job's actors and the logs of its stages.
 const RECORD_BYTES: u64 = 250_000;
 /// Repairs end within this time, and so does the wait before a trim.
 const QUIET: Duration = Duration::from_secs(150);
 const DRAIN_DEADLINE: Duration = Duration::from_secs(15);
 const SOLE_COPY_SECONDS: u64 = 8;
-/// A slower link would not carry the heartbeats, in bytes per second.
-const LOWEST_RATE: u64 = 20_000;
+/// In bytes per second. A simulated link drops nothing, so heartbeats and requests wait behind the 64 KiB with which a
+/// connection starts. On a much slower link they would time out.
+const LOWEST_RATE: u64 = 160_000;
 
 pub fn detector_of(mistake: Mistake) -> Option<&'static str> {
     match mistake {
