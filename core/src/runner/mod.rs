@@ -87,6 +87,8 @@ pub struct StageRunner<A> {
     /// The attempts whose progress is being stored. Their outcomes must not overtake it.
     saving: BTreeSet<AttemptId>,
     unpublished: Vec<PendingOutcome<A>>,
+    /// The last time at which this process was known not to be leaving.
+    stayed_until: Mono,
     publications_in_flight: usize,
     reports: ReportState,
     prefetch: TaskPrefetch,
@@ -104,6 +106,7 @@ impl<A> StageRunner<A> {
             held: BTreeMap::new(),
             saving: BTreeSet::new(),
             unpublished: vec![],
+            stayed_until: Mono::default(),
             publications_in_flight: 0,
             reports: ReportState::default(),
             prefetch: TaskPrefetch::new(had_short_tasks),
@@ -115,14 +118,14 @@ impl<A> StageRunner<A> {
         let mut effects = vec![];
         match input {
             RunnerInput::CheckQueue(lanes) => effects.extend(self.trim_queue(now, lanes)),
-            RunnerInput::CheckOutcomes { is_leaving } => effects.extend(self.publish(now, is_leaving)),
+            RunnerInput::CheckOutcomes { is_leaving } => self.publish(now, is_leaving, &mut effects),
             RunnerInput::CheckReport(load) => self.check_report(now, &load, &mut effects),
             RunnerInput::Dequeued(tasks) => {
                 self.returned_at = (!tasks.is_empty()).then_some(now).or(self.returned_at);
                 self.reports.unsent.released.extend(tasks);
             }
             RunnerInput::Ended { took, is_success } => self.prefetch.note_attempt(took, is_success),
-            RunnerInput::Confirmed(outcome) => self.unpublished.push(outcome),
+            RunnerInput::Confirmed(outcome) => self.queue_outcome(outcome),
             RunnerInput::SaveStarted(id) => _ = self.saving.insert(id),
             RunnerInput::SaveEnded(id) => _ = self.saving.remove(&id),
             RunnerInput::Updated(id, update) => self.queue_update(id, update, &mut effects),
@@ -197,20 +200,36 @@ impl<A> StageRunner<A> {
         })
     }
 
-    /// The signal that makes a process leave may also have killed its tasks' subprocesses, so it voids their outcomes.
-    fn publish(&mut self, now: Mono, is_leaving: bool) -> Option<RunnerEffect<A>> {
+    /// An outcome can make the program end, so it must not overtake one that would then be void.
+    fn queue_outcome(&mut self, mut outcome: PendingOutcome<A>) {
+        if let Some(earlier) = self.unpublished.last() {
+            outcome.settles_at = outcome.settles_at.max(earlier.settles_at);
+        }
+        self.unpublished.push(outcome);
+    }
+
+    /// The signal that makes a process leave may also have killed its tasks' subprocesses, so it voids the outcomes
+    /// that had not settled before.
+    fn publish(&mut self, now: Mono, is_leaving: bool, effects: &mut RunnerEffects<A>) {
+        if !is_leaving {
+            self.stayed_until = now;
+        }
         // Outcomes are reported together anyway, and larger batches need fewer values.
         if self.publications_in_flight >= PUBLICATIONS_IN_FLIGHT {
-            return None;
+            return;
         }
         let ready = self.unpublished.extract_if(.., |outcome| {
             (is_leaving || now >= outcome.settles_at) && !self.saving.contains(&outcome.id)
         });
-        let attempts = Vec::from_iter(ready.map(|outcome| outcome.attempt));
-        (!attempts.is_empty()).then(|| {
-            self.publications_in_flight += 1;
-            RunnerEffect::Publish { attempts, are_void: is_leaving }
-        })
+        let (void, settled): (Vec<_>, Vec<_>) =
+            ready.partition(|outcome| is_leaving && outcome.settles_at >= self.stayed_until);
+        for (outcomes, are_void) in [(settled, false), (void, true)] {
+            if !outcomes.is_empty() {
+                self.publications_in_flight += 1;
+                let attempts = outcomes.into_iter().map(|outcome| outcome.attempt).collect();
+                effects.push(RunnerEffect::Publish { attempts, are_void });
+            }
+        }
     }
 
     fn demand(&mut self, now: Mono, load: &ProcessLoad, effects: &mut RunnerEffects<A>) -> TaskDemand {

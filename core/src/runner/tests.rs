@@ -203,13 +203,20 @@ fn only_the_result_of_a_revoked_attempt_counts_even_if_its_task_returns() {
 fn an_outcome_waits_until_it_has_settled_and_its_progress_is_stored() {
     let (mut it, [settling, saving, signalled]) = Scenario::running([0, 1, 2]);
     it.step(SaveStarted(saving));
-    assert!(it.end(settling, 50).end(saving, 0).published().is_empty());
+    assert!(it.end(saving, 0).end(settling, 50).published().is_empty());
     assert_eq!(it.runner.next_check(it.now, it.now), it.now + MS * 50);
     assert_eq!(it.after(50).published(), [0]);
     let effects = it.end(signalled, 50).step(CheckOutcomes { is_leaving: true });
     assert_eq!(effects, [Publish { attempts: vec![2], are_void: true }]);
     it.step(SaveEnded(saving));
-    assert_eq!(it.published(), [1]);
+    assert_eq!(it.step(CheckOutcomes { is_leaving: true }), [Publish { attempts: vec![1], are_void: false }]);
+}
+
+#[test]
+fn a_quick_failure_does_not_overtake_a_result_that_is_settling() {
+    let (mut it, [long, quick]) = Scenario::running([0, 1]);
+    assert!(it.end(long, 50).after(1).end(quick, 0).published().is_empty());
+    assert_eq!(it.after(49).published(), [0, 1]);
 }
 
 #[test]
