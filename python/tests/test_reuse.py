@@ -166,7 +166,7 @@ def test_a_plain_run_keeps_its_work_and_recomputes_what_other_code_or_files_have
     (site.root / "plots.py").write_text("unrelated = 1")
     interrupt("[1, 3]", ["b"], "read: 1 reused, 1 again, because b has changed", "`once` stays as it was")
     (site.root / "settings.py").write_text("SCALE = 1\nUNUSED = 2")
-    interrupt("[1, 3]", ["a", "b"], "because settings.py has changed; to keep the results, stop and set STANDIN_RESUME")
+    interrupt("[1, 3]", ["a", "b"], "because settings.py has changed; to keep the results", "STANDIN_RESUME_FROM=2")
     (site.root / "settings.py").write_text("SCALE = 10")
     interrupt("[10, 30]", ["a", "b"], "helper.SCALE and settings.SCALE have changed", STANDIN_RESUME="true")
     interrupt("[10, 30]", ["a", "once"], STANDIN_REDO="once;read=0")
@@ -388,27 +388,74 @@ def test_a_kept_result_precedes_the_progress_of_other_code(site: Site) -> None:
     edited = site.run(script.format("standin.save(0, force=True); log('runs', n); wait_for('done')"))
     wait_until("progress is saved", lambda: site.lines("runs"))
     edited.signal_group(signal.SIGINT)
-    edited.exits(130, "to keep the results")
+    edited.exits(130, "to keep the results, stop and set STANDIN_RESUME_FROM=1")
     site.touch("done")
-    assert site.python(STANDIN_RESUME="true").exits(0, "1 reused") == "[1]\n"
+    assert site.python(STANDIN_RESUME_FROM="1").exits(0, "1 reused") == "[1]\n"
 
 
-def test_a_resume_takes_no_result_that_a_version_in_between_has_begun_to_replace(site: Site) -> None:
+@pytest.mark.parametrize(
+    ("factor", "variables", "says", "expected"),
+    [
+        (10, {"STANDIN_RESUME": "true"}, "1 again, because a run that was no resume has begun", "[10, 20, 40]"),
+        (100, {"STANDIN_RESUME": "true"}, "stop and set STANDIN_RESUME_FROM=1", "[10, 20, 400]"),
+        (10, {"STANDIN_RESUME_FROM": "1"}, "3 reused (from an earlier version of work)", "[10, 20, 4]"),
+    ],
+)
+def test_results_that_a_plain_run_has_begun_to_replace_return_only_on_request(
+    site: Site, factor: int, variables: dict[str, str], says: str, expected: str
+) -> None:
     script = """
         def work(n):
             return {}
         with standin.Job() as job:
-            print(job.map(work, [1, 2, 3], attempts=1, concurrency=1))
+            print(job.map(work, {}, attempts=1, concurrency=1))
             assert os.path.exists("done")
         """
-    site.run(script.format("n")).exits(1)
-    interrupted = site.run(script.format("10 * n if n < 3 else (log('runs', n), wait_for('never'))"))
-    wait_until("the last task has started", lambda: site.lines("runs"))
-    interrupted.signal_group(signal.SIGINT)
-    interrupted.exits(130)
+    edited = "{} * n // (n != 3)"
+    site.run(script.format("n", [1, 2, 3, 4])).exits(1)
+    site.run(script.format(edited.format(10), [1, 2, 3])).exits(70, "ZeroDivisionError")
     site.touch("done")
-    site.write(script.format("100 * n"))
-    assert site.python(STANDIN_RESUME="true").exits(0, "1 again, because a version in between") == "[10, 20, 300]\n"
+    site.write(script.format(edited.format(factor), [1, 2, 4]))
+    assert site.python(**variables).exits(0, says) == f"{expected}\n"
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"), [({"STANDIN_RESUME": "true"}, -10), ({"STANDIN_RESUME_FROM": "1"}, -1)]
+)
+def test_an_edit_also_replaces_the_stages_that_its_plain_run_has_not_reached(
+    site: Site, variables: dict[str, str], expected: int
+) -> None:
+    script = """
+        def helper(n): return {} * n
+        def first(n): return helper(n)
+        def second(n): return -helper(n)
+        with standin.Job() as job:
+            job.map(first, [1])
+            assert not os.path.exists("stop")
+            print(job.map(second, [1]))
+        sys.exit(3)
+        """
+    site.run(script.format(1)).exits(3)
+    site.touch("stop")
+    site.run(script.format(10)).exits(1, "STANDIN_RESUME_FROM=1")
+    (site.root / "stop").unlink()
+    assert site.python(**variables).exits(3) == f"[{expected}]\n"
+
+
+def test_a_result_is_kept_if_the_next_task_fails_immediately(site: Site) -> None:
+    site.write("""
+        def work(n):
+            log("runs", n)
+            time.sleep(n)
+            return 1 // n if os.path.exists("fails") else 0
+        with standin.Job() as job:
+            job.map(work, [1, 0], attempts=1, concurrency=1)
+        """)
+    site.touch("fails")
+    site.python().exits(70, "1 task done, 1 failed")
+    (site.root / "fails").unlink()
+    site.python().exits(0)
+    assert take_runs(site) == ["0", "0", "1"]
 
 
 @pytest.mark.parametrize("call", ["job.iterate(step, [])", "job.scope(lambda: job.map(work, [1, 2, 3], attempts=1))"])

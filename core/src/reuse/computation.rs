@@ -91,6 +91,13 @@ impl Declaration {
         }
     }
 
+    /// Whether no edit separates these computations. The values of their parameters may differ, as in a sweep.
+    pub(super) fn is_same_version(&self, one: &Computation, other: &Computation) -> bool {
+        differing(&one.code, &other.code).is_empty()
+            && self.only_in(&one.parameters, &other.parameters).is_empty()
+            && self.only_in(&other.parameters, &one.parameters).is_empty()
+    }
+
     /// The parameters that differ from those of another process of the run. A newer program may add or remove some.
     pub fn other_parameters(&self, other: &Computation, is_same_program: bool) -> Vec<String> {
         match self.relate(other) {

@@ -15,9 +15,9 @@ mod superseded;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Candidates, EarlierStage, Found, GroupSelection, Maturity, Rejection, ReuseCatalog};
+pub use catalog::{Candidates, EarlierStage, Found, GroupSelection, Rejection, ReuseCatalog, WorkProgress};
 pub use computation::{Computation, Declaration, Digest, digest};
-pub use record::{Inheritance, InheritedRange, StagePlace, StageRecord, Verdict};
+pub use record::{Inheritance, InheritedRange, StagePlace, StageRecord};
 pub use runs::{DeclaredRuns, Redo, RunAdmission, RunRequest, RunTerms};
 pub use summary::{ReuseSummary, Wording, list_names};
 pub use superseded::owner_of_data;

@@ -49,15 +49,9 @@ pub struct StageRecord {
     /// The tasks that have succeeded in the stages that this one retries.
     pub skipped: TaskSet,
     pub inheritance: Inheritance,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub other_code: Option<Verdict>,
-}
-
-/// What a stage has done with the work that other code had stored for its inputs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
-    Kept,
-    Rejected,
+    /// Whether it requires the same code, and its run is no resume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejects_other_code: bool,
 }
 
 /// Consecutive tasks whose results are those of consecutive tasks of an earlier stage.

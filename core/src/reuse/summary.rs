@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Rejection, Verdict};
+use super::Rejection;
 
 const NAMES_SHOWN: usize = 4;
 
@@ -13,8 +13,6 @@ pub struct Wording {
     pub ignore: String,
     /// How to compute a stage again.
     pub redo: String,
-    /// How to keep the results of other code.
-    pub resume: String,
     /// Follows the line if anything is reused.
     pub note: Option<String>,
 }
@@ -54,14 +52,16 @@ impl Rejection {
     fn explain(&self, wording: &Wording) -> String {
         let ignore =
             |names: &[String]| wording.ignore.replace("{}", names.first().map_or("", String::as_str));
+        let keep = |run| format!("to keep the results, stop and set STANDIN_RESUME_FROM={run}");
         match self {
-            Self::Code(names) => {
-                format!("because {}; to keep the results, stop and {}", have_changed(names), wording.resume)
+            Self::Code { names, kept_from } => {
+                format!("because {}; {}", have_changed(names), keep(kept_from))
             }
-            Self::Replaced => {
-                "because a version in between has begun to replace their results; to keep those, stop, and \
-                               first run the last version that has used them"
-                    .into()
+            Self::Replaced { kept_from } => {
+                format!(
+                    "because a run that was no resume has begun to replace their results; {}",
+                    keep(kept_from)
+                )
             }
             Self::Parameters(names) if wording.ignore.is_empty() => {
                 format!("because {}", have_changed(names))
@@ -88,13 +88,6 @@ impl ReuseSummary {
         !self.changes.is_empty() || self.redone > 0 || self.rejected.is_some() || !self.refusals.is_empty()
     }
 
-    pub fn verdict(&self) -> Option<Verdict> {
-        match self.rejected {
-            Some((_, Rejection::Code(_))) => Some(Verdict::Rejected),
-            _ => (!self.changes.is_empty()).then_some(Verdict::Kept),
-        }
-    }
-
     /// `name` is the name of the stage.
     pub fn describe(&self, name: &str, wording: &Wording) -> String {
         let mut repeated = vec![];
@@ -119,6 +112,10 @@ impl ReuseSummary {
                 format!("computing all {count} again, {why}")
             }
             _ => {
+                let retried_with = match self.reused + self.continued {
+                    0 if !version.is_empty() => format!(" with saved progress{version}"),
+                    _ => String::new(),
+                };
                 let counts = [
                     (self.reused, format!("reused{version}")),
                     (
@@ -129,7 +126,7 @@ impl ReuseSummary {
                         ),
                     ),
                     (new, "new".into()),
-                    (self.retried, "to retry".into()),
+                    (self.retried, format!("to retry{retried_with}")),
                 ];
                 let repeated = repeated.into_iter().map(|(count, why)| (count, format!("again, {why}")));
                 let parts = counts.into_iter().chain(repeated).filter(|(count, _)| *count > 0);

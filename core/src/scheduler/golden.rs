@@ -26,7 +26,7 @@ use crate::report::{
 };
 use crate::reuse::{
     Computation, DeclaredRuns, Inheritance, InheritedRange, Redo, RunAdmission, RunRequest, RunTerms,
-    StageRecord, Verdict, digest,
+    StageRecord, digest,
 };
 use crate::scheduler::Worker;
 
@@ -231,11 +231,10 @@ fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
         inputs: payload.clone(),
         skipped: tasks.clone(),
         inheritance,
-        other_code: None,
+        rejects_other_code: false,
     };
     to.named("record of a stage", [record.clone()]);
-    let with_verdict = |verdict| StageRecord { other_code: Some(verdict), ..record.clone() };
-    to.named("record of a stage with a verdict", [Verdict::Kept, Verdict::Rejected].map(with_verdict));
+    to.named("record of a fresh start", [StageRecord { rejects_other_code: true, ..record.clone() }]);
     let progress = vec![(1, payload.clone())];
     let (undone, failed) = (tasks.clone(), tasks.clone());
     let remainder = StageRemainder {

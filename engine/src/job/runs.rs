@@ -31,6 +31,8 @@ pub(super) const ENDED_RUN: &str =
 pub(super) struct ResumeRequest {
     /// The setting `resume`, or its equivalent from the launcher.
     pub(super) resumes: bool,
+    /// The setting `resume-from`.
+    pub(super) resumed_run: Option<u64>,
     pub(super) redo: Vec<Redo>,
     /// The setting `drop-superseded`. Clones share it, because the program can also set it.
     pub(super) drops_superseded: Arc<AtomicBool>,

@@ -264,6 +264,12 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_RESUME"))]
     #[serde(deserialize_with = "values::in_file")]
     pub resume: Option<bool>,
+    /// Resume, and also keep the results of this run that later ones have begun to replace; a message names the run
+    #[arg(id = "job_resume_from", long = "job-resume-from", env = unless_blank("STANDIN_RESUME_FROM"))]
+    #[arg(value_name = "RUN", allow_negative_numbers = true)]
+    #[arg(value_parser = or_variable::<u64>("STANDIN_RESUME_FROM"))]
+    #[serde(deserialize_with = "values::in_file")]
+    pub resume_from: Option<u64>,
     /// Stages to compute again, or the indexes of their tasks, as in "score;fit=3,7..9"; none by default
     #[arg(id = "job_redo", long = "job-redo", env = unless_blank("STANDIN_REDO"), value_name = "STAGES")]
     #[serde(deserialize_with = "values::in_file")]

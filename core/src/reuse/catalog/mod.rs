@@ -16,7 +16,7 @@ use rangemap::RangeMap;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::versions::Maturity;
+pub use self::versions::WorkProgress;
 use super::computation::Relation;
 use super::{Computation, Declaration, Digest, Inheritance, InheritedRange, StagePlace, StageRecord};
 use crate::canary::{Mistake, made};
@@ -50,7 +50,7 @@ struct CatalogStage {
     holders: RangeMap<u32, usize>,
     /// Set once it is known to hold no work.
     is_spent: bool,
-    loop_maturity: Option<Maturity>,
+    loop_progress: Option<WorkProgress>,
 }
 
 /// A task of an earlier stage.
@@ -73,9 +73,15 @@ struct StageGroup {
 /// Why the results of an earlier stage are not reused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rejection {
-    Code(Vec<String>),
-    /// A version in between has begun to compute them again.
-    Replaced,
+    /// These parts of the code have changed. A resume from the run `kept_from` takes the results nevertheless.
+    Code {
+        names: Vec<String>,
+        kept_from: u64,
+    },
+    /// A run that was no resume has begun to compute them again.
+    Replaced {
+        kept_from: u64,
+    },
     /// Several earlier stages would match, and they differ in these parameters.
     Ambiguous(Vec<String>),
     Parameters(Vec<String>),
@@ -88,7 +94,8 @@ const MAX_REJECTED: usize = 8;
 pub struct Candidates {
     /// The groups whose work may be reused, starting with the best.
     pub groups: Vec<usize>,
-    /// Those that have started again where others have work. A resume undoes that, so their progress comes last.
+    /// Those that have started again after the run that is resumed. The user wants to undo that, so their progress
+    /// comes last.
     pub restarted: Vec<usize>,
 }
 
@@ -104,6 +111,7 @@ pub struct ReuseCatalog {
     stages: Vec<CatalogStage>,
     positions: BTreeMap<String, usize>,
     groups: Vec<StageGroup>,
+    edited_runs: BTreeSet<u64>,
 }
 
 /// The positions of the inputs, ordered by digest and then by position.
@@ -145,10 +153,11 @@ impl ReuseCatalog {
                 unfinished,
                 holders: RangeMap::new(),
                 is_spent: false,
-                loop_maturity: None,
+                loop_progress: None,
             }
         };
-        let mut catalog = Self { stages: earlier.into_iter().map(stage).collect(), positions, groups };
+        let stages = earlier.into_iter().map(stage).collect();
+        let mut catalog = Self { stages, positions, groups, edited_runs: BTreeSet::new() };
         for at in (0..catalog.stages.len()).rev() {
             let inheritance = std::mem::take(&mut catalog.stages[at].stored.record.inheritance);
             catalog.hand_over(&inheritance, at);
@@ -261,11 +270,14 @@ impl ReuseCatalog {
     /// The stages that have only passed on results to a later stage with the same computation, so no run needs them.
     pub fn obsolete(&mut self) -> Vec<String> {
         let mut obsolete = vec![];
-        for at in Vec::from_iter(self.groups.iter().flat_map(|group| group.stages.iter().skip(1).copied())) {
-            let CatalogStage { stored, done, unfinished, .. } = &self.stages[at];
-            let has_own_work = !(done.is_empty() && unfinished.is_empty());
-            if !has_own_work && stored.record.inheritance.superseded.is_empty() && self.is_spent(at) {
-                obsolete.push(self.stages[at].stored.key.clone());
+        for stages in Vec::from_iter(self.groups.iter().map(|group| group.stages.clone())) {
+            let last_fresh_start = stages.iter().copied().find(|at| self.is_fresh_start(*at));
+            for at in stages.into_iter().skip(1).filter(|at| Some(*at) != last_fresh_start) {
+                let CatalogStage { stored, done, unfinished, .. } = &self.stages[at];
+                let has_own_work = !(done.is_empty() && unfinished.is_empty());
+                if !has_own_work && stored.record.inheritance.superseded.is_empty() && self.is_spent(at) {
+                    obsolete.push(self.stages[at].stored.key.clone());
+                }
             }
         }
         obsolete
@@ -279,8 +291,8 @@ impl ReuseCatalog {
         self.groups[group].stages.iter().map(|at| self.stages[*at].stored.position().0)
     }
 
-    /// `resumes` says whether the user has asked to keep the results of other code.
-    pub fn select(&mut self, own: &Declaration, resumes: bool) -> GroupSelection {
+    /// `run` is the current run. If it is a resume, it keeps the results of other code from the run `resumed` on.
+    pub fn select(&mut self, own: &Declaration, run: u64, resumed: Option<u64>) -> GroupSelection {
         let (mut same, mut compatible, mut rejected) = (vec![], vec![], vec![]);
         for group in 0..self.groups.len() {
             match own.relate(self.computation(group)) {
@@ -302,18 +314,20 @@ impl ReuseCatalog {
             same.into_iter().chain(compatible).map(|it| (it, own.changed_version(self.computation(it))));
         let (same_code, other_code): (Vec<_>, Vec<_>) = versions.partition(|(_, code)| code.is_empty());
         let (same_code, mut kept) = (Vec::from_iter(same_code.into_iter().map(|(group, _)| group)), vec![]);
-        for (group, code) in other_code {
-            if self.is_replaced(own, group) {
-                rejected.push((0, Rejection::Replaced, group));
-            } else if resumes || !own.requires_same_code {
-                kept.push(group);
-            } else {
-                rejected.push((0, Rejection::Code(code), group));
+        let last_run = run.saturating_sub(1);
+        for (group, names) in other_code.into_iter().filter(|(it, _)| !self.is_replaced_in_its_run(own, *it))
+        {
+            let kept_from = self.run_that_keeps(own, group, last_run);
+            match resumed {
+                Some(resumed) if resumed.min(last_run) <= kept_from => kept.push(group),
+                Some(_) => rejected.push((0, Rejection::Replaced { kept_from }, group)),
+                None => rejected.push((0, Rejection::Code { names, kept_from }, group)),
             }
         }
-        let has_restarted = |new: &usize| kept.iter().any(|old| self.has_rejected(own, *new, *old));
-        let restarted = same_code.iter().copied().filter(has_restarted).collect();
-        rejected.retain(|(.., group)| self.has_group_computed(*group) || self.has_inherited(*group));
+        let has_restarted =
+            |group: &usize| resumed.is_some_and(|run| self.has_fresh_start_after(*group, run));
+        let restarted = same_code.iter().chain(&kept).copied().filter(has_restarted).collect();
+        rejected.retain(|(.., group)| self.groups[*group].stages.iter().any(|at| self.has_work(*at)));
         rejected.sort_unstable_by_key(|(differences, _, group)| (*differences, *group));
         let mut holds_work = |group: usize| {
             (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
@@ -376,7 +390,7 @@ impl ReuseCatalog {
         let order = if groups.is_empty() { vec![] } else { by_digest(digests) };
         for equal in order.chunk_by(|a, b| digests[*a as usize] == digests[*b as usize]) {
             let digest = digests[equal[0] as usize];
-            let has_work = |it: &Found| self.maturity(*it) != Maturity::Nothing;
+            let has_work = |it: &Found| self.work_progress(*it) != WorkProgress::Nothing;
             let all = &self.groups;
             let entries = |from: u32, to: u32| {
                 let range =
@@ -387,14 +401,14 @@ impl ReuseCatalog {
                 // A result precedes progress, which a run may have saved before the user chose to keep that result.
                 let mut best = None;
                 for (group, entry @ (.., it)) in entries(nth, nth) {
-                    let maturity = self.maturity(it);
-                    let is_undone = maturity != Maturity::Result && restarted.contains(&group);
-                    let rank = (maturity, is_undone, groups.iter().position(|other| *other == group));
+                    let progress = self.work_progress(it);
+                    let is_undone = progress != WorkProgress::Result && restarted.contains(&group);
+                    let rank = (progress, is_undone, groups.iter().position(|other| *other == group));
                     if self.origin_of(it).is_none() {
                         stale.push((group, entry));
                     } else if best.is_none_or(|(other, _)| rank < other) {
                         best = Some((rank, it));
-                        if maturity == Maturity::Result {
+                        if progress == WorkProgress::Result {
                             break;
                         }
                     }

@@ -180,8 +180,9 @@ impl MergedSettings {
             arguments,
             resume: ResumeRequest {
                 drops_superseded: std::sync::Arc::new((settings.drop_superseded == Some(true)).into()),
+                resumed_run: settings.resume_from,
                 ..ResumeRequest::new(
-                    settings.resume == Some(true),
+                    settings.resume == Some(true) || settings.resume_from.is_some(),
                     settings.redo.as_deref().unwrap_or_default(),
                 )
             },

@@ -58,6 +58,7 @@ impl Settings {
             keep_vote: variables.value(self.keep_vote, "STANDIN_KEEP_VOTE")?,
             nice_tasks: variables.value(self.nice_tasks, "STANDIN_NICE_TASKS")?,
             resume: variables.value(self.resume, "STANDIN_RESUME")?,
+            resume_from: variables.value(self.resume_from, "STANDIN_RESUME_FROM")?,
             redo: variables.value(self.redo, "STANDIN_REDO")?,
             drop_superseded: variables.value(self.drop_superseded, "STANDIN_DROP_SUPERSEDED")?,
             failover_after: variables.value(self.failover_after, "STANDIN_FAILOVER_AFTER")?,

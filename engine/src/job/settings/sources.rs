@@ -271,6 +271,7 @@ impl Settings {
             keep_vote: self.keep_vote.or(file.keep_vote),
             nice_tasks: self.nice_tasks.or(file.nice_tasks),
             resume: self.resume.or(file.resume),
+            resume_from: self.resume_from.or(file.resume_from),
             redo: self.redo.or(file.redo),
             drop_superseded: self.drop_superseded.or(file.drop_superseded),
             stable: self.stable.or(file.stable),

@@ -63,10 +63,12 @@ pub(super) async fn decide(
     let Some(catalog) = declared.catalog(stage).await? else {
         return Ok(ReuseDecision { summary, ..ReuseDecision::default() });
     };
-    if declared.is_loop && declared.compares_versions() {
-        declared.run.examine_loops(&stage.peer, &catalog).await?;
+    let own = &declared.declaration;
+    // Only such programs have runs that reject other code.
+    if (own.requires_same_code || own.is_interactive) && lock(&catalog).has_other_version(own) {
+        declared.run.examine_versions(&stage.peer, &catalog).await?;
     }
-    let selection = lock(&catalog).select(&declared.declaration, declared.run.request.resumes);
+    let selection = lock(&catalog).select(own, declared.run.terms.run, declared.resumed_run);
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
     decider.found = decider.find(&selection.candidates, decider.digests.clone()).await?;
     decider.take_unfinished_scope().await?;

@@ -5,11 +5,11 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use serde::de::IgnoredAny;
 use serde_bytes::ByteBuf;
 use standin_core::reuse::{
-    Digest, EarlierStage, Inheritance, InheritedRange, Maturity, ReuseCatalog, RunTerms, StagePlace,
-    StageRecord,
+    Digest, EarlierStage, Inheritance, InheritedRange, ReuseCatalog, RunTerms, StagePlace, StageRecord,
+    WorkProgress,
 };
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
@@ -56,6 +56,7 @@ pub(crate) struct CurrentRun {
     pub(in crate::job) terms: RunTerms,
     pub(super) request: ResumeRequest,
     families: BTreeMap<String, StageFamily>,
+    edited_runs: OnceCell<BTreeSet<u64>>,
     /// The scope, the digest and the stored digests of the last list of inputs, which the next stage may share.
     pub(super) last_inputs: Mutex<Option<(String, ByteBuf, Payload)>>,
     /// The number of stages that this process has reported without and with a reason.
@@ -96,6 +97,7 @@ impl CurrentRun {
             terms,
             request,
             families,
+            edited_runs: OnceCell::new(),
             last_inputs: Mutex::default(),
             reported: Default::default(),
             has_dropped_redone: false.into(),
@@ -172,34 +174,65 @@ impl CurrentRun {
         Ok(Some(catalog.get_or_try_init(load).await?.clone()))
     }
 
-    /// Tells the catalog of a family of loops how far each has come.
-    pub(super) async fn examine_loops(
+    /// Tells the catalog of a family what it needs to decide between versions of the code.
+    pub(super) async fn examine_versions(
         &self,
         peer: &Peer,
         catalog: &Mutex<ReuseCatalog>,
     ) -> Result<(), JobError> {
+        let runs = self.edited_runs.get_or_try_init(|| self.find_edited_runs(peer)).await?;
+        lock(catalog).note_edited_runs(runs.clone());
+        Ok(())
+    }
+
+    /// Also examines all loops that have several versions.
+    async fn find_edited_runs(&self, peer: &Peer) -> Result<BTreeSet<u64>, JobError> {
+        let redone = self.terms.redone.iter().map(|(name, run)| (super::open::digest_of_name(name), *run));
+        let (redone, mut edited) = (Vec::from_iter(redone), BTreeSet::new());
+        for (name, family) in &self.families {
+            let runs = BTreeSet::from_iter(
+                family.locations.keys().filter_map(|key| Some(StagePlace::parse(key)?.run)),
+            );
+            let is_loop = name.ends_with(LOOP_SUFFIX);
+            if runs.len() < 2 && !is_loop {
+                continue;
+            }
+            let since = redone.iter().find(|(start, _)| name.starts_with(start) && !name.contains('@'));
+            let Some(catalog) = self.catalog(peer, name, since.map_or(0, |(_, run)| *run)).await? else {
+                continue;
+            };
+            if is_loop {
+                self.examine_loops(peer, &catalog).await?;
+            }
+            edited.append(&mut lock(&catalog).edited_runs());
+        }
+        Ok(edited)
+    }
+
+    /// Tells the catalog of a family of loops how far each has come.
+    async fn examine_loops(&self, peer: &Peer, catalog: &Mutex<ReuseCatalog>) -> Result<(), JobError> {
         let keys = lock(catalog).unexamined_loops();
         for key in keys {
-            let maturity = self.loop_maturity(peer, &key).await?;
-            lock(catalog).note_loop(&key, maturity);
+            let progress = self.loop_progress(peer, &key).await?;
+            lock(catalog).note_loop(&key, progress);
         }
         Ok(())
     }
 
-    async fn loop_maturity(&self, peer: &Peer, key: &str) -> Result<Maturity, JobError> {
+    async fn loop_progress(&self, peer: &Peer, key: &str) -> Result<WorkProgress, JobError> {
         if let Some((round @ 1.., outcome)) = unless_gone(latest_outcome(peer, key).await)?.flatten() {
             let is_running =
                 matches!(codec::decode(&outcome), Ok(RoundOutcome::<IgnoredAny, IgnoredAny>::Ok(_)));
-            return Ok(if is_running { Maturity::Progress(Reverse(round)) } else { Maturity::Result });
+            return Ok(if is_running { WorkProgress::Partial(Reverse(round)) } else { WorkProgress::Result });
         }
         let first_step = round_prefix(key, 1);
         let families = self.families.range(first_step.clone()..).map(|(family, _)| family);
         for family in Vec::from_iter(families.take_while(|family| family.starts_with(&first_step))) {
             if self.catalog(peer, family, 0).await?.is_some_and(|inner| lock(&inner).has_computed()) {
-                return Ok(Maturity::Progress(Reverse(0)));
+                return Ok(WorkProgress::Partial(Reverse(0)));
             }
         }
-        Ok(Maturity::Nothing)
+        Ok(WorkProgress::Nothing)
     }
 
     /// The lists of inputs that a stage's tasks have added, in the order of its log.

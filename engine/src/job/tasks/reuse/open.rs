@@ -38,6 +38,8 @@ pub(in crate::job::tasks) struct DeclaredStage {
     /// Its key if it had no parameters.
     position: String,
     pub(super) declaration: Declaration,
+    /// The run that it continues, unless it rejects the results of other code.
+    pub(super) resumed_run: Option<u64>,
     pub(super) is_loop: bool,
     /// The name by which the user can redo it. A stage in a loop has none, because later rounds depend on it.
     pub(super) root_name: Option<String>,
@@ -74,27 +76,23 @@ impl DeclaredStage {
         if declaration.computation.code.is_empty() && !declaration.requires_same_code {
             declaration.computation.code.insert(PROGRAM.into(), digest(&run.request.program));
         }
-        let (redo, resume) = match run.request.command {
-            Some(_) => ("resume with --redo {}", "use --resume"),
-            None => ("set STANDIN_REDO={}", "set STANDIN_RESUME=true"),
-        };
+        let resumes = run.request.resumes || !declaration.requires_same_code;
+        let previous_run = resumes.then_some(run.terms.run.saturating_sub(1));
+        let resumed_run = parameters.resumed_run.or(run.request.resumed_run).or(previous_run);
+        let redo =
+            if run.request.command.is_some() { "resume with --redo {}" } else { "set STANDIN_REDO={}" };
         let wording = Wording {
             ignore: parameters.ignore_advice.as_deref().unwrap_or("use `Parameters::ignore` for {}").into(),
             redo: parameters.redo_advice.as_deref().unwrap_or(redo).into(),
-            resume: resume.into(),
             note: parameters.note.clone(),
         };
         let root_name = name.scope.is_root().then(|| text.clone());
-        Ok(Self { run, key, position: name.position.clone(), declaration, is_loop, root_name, wording })
+        let position = name.position.clone();
+        Ok(Self { run, key, position, declaration, resumed_run, is_loop, root_name, wording })
     }
 
     pub(super) fn place(&self) -> StagePlace<'_> {
         StagePlace::parse(&self.key).unwrap_or(StagePlace { family: "", run: 0, count: 0, retry: 0 })
-    }
-
-    /// Whether an earlier run of this program may have rejected the work of other code.
-    pub(super) fn compares_versions(&self) -> bool {
-        self.declaration.requires_same_code || self.declaration.is_interactive
     }
 
     /// The last run that has asked to compute the whole stage again, or 0.
@@ -185,7 +183,7 @@ async fn propose(stage: &ActiveStage, declared: &DeclaredStage) -> Result<StageL
         inputs: inputs.clone(),
         skipped: plan.succeeded.clone(),
         inheritance,
-        other_code: summary.verdict(),
+        rejects_other_code: declared.resumed_run.is_none(),
     };
     let record = store(stage, "record", codec::encode(&record)?, INLINE_RECORD_BYTES).await?;
     let spec = StageSpec { count: if declared.is_loop { 0 } else { total }, inherited, ..stage.spec() };

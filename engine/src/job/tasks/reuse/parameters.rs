@@ -48,6 +48,7 @@ pub struct Parameters {
     pub(super) redo_advice: Option<String>,
     pub(in crate::job::tasks) note: Option<String>,
     pub(super) continues_unfinished: bool,
+    pub(super) resumed_run: Option<u64>,
 }
 
 impl Parameters {
@@ -107,6 +108,11 @@ impl Parameters {
     pub fn require_same_code(mut self) -> Self {
         self.declaration.requires_same_code = true;
         self
+    }
+
+    /// Has the effect of the setting `resume-from` for this stage alone.
+    pub fn resume_from(self, run: u64) -> Self {
+        Self { resumed_run: Some(run), ..self }
     }
 
     /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. If a run has used the name

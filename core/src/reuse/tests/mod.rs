@@ -1,7 +1,8 @@
 //! The rules of reuse, on a store in memory whose results say which task has computed them.
 
+mod versions;
+
 use serde_bytes::ByteBuf;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::*;
@@ -27,12 +28,13 @@ fn declare(text: &str) -> Declaration {
 }
 
 /// The stages of one name. Each character is an input.
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct StoredStages {
     stages: Vec<(String, StageRecord, &'static str)>,
     run: u64,
     /// Whether the user asks to keep the results of other code.
     resumes: bool,
+    resumed_run: Option<u64>,
     /// The inputs whose stored results the next run refuses.
     refused: &'static str,
     /// Whether the next run ends before any of its tasks has finished.
@@ -79,19 +81,12 @@ impl StoredStages {
     fn run(&mut self, stages: &[(&str, &'static str)]) -> String {
         self.run += 1;
         let (mut catalog, mut lines) = (self.catalog(), vec![]);
+        let resumed = self.resumed_run.or(self.resumes.then_some(self.run - 1));
         for ((declaration, inputs), count) in stages.iter().zip(1..) {
             let own = Declaration { is_interactive: self.is_interactive, ..declare(declaration) };
-            let GroupSelection { candidates, rejected } = catalog.select(&own, self.resumes);
+            let GroupSelection { candidates, rejected } = catalog.select(&own, self.run, resumed);
             self.rejection = rejected.first().map(|(_, why)| why.clone());
             let mut found = self.find(&mut catalog, &candidates, inputs);
-            let mut summary = ReuseSummary::default();
-            for (group, why) in rejected {
-                let unused =
-                    self.find(&mut catalog, &Candidates { groups: vec![group], restarted: vec![] }, inputs);
-                let is_needed = found.iter().zip(unused).any(|(own, other)| own.is_none() && other.is_some());
-                summary.rejected = summary.rejected.or(is_needed.then_some((1, why)));
-            }
-            summary.changes.extend(found.iter().flatten().flat_map(|found| catalog.changes(&own, *found)));
             let is_refused = |(_, input): &(&mut Option<Found>, char)| self.refused.contains(*input);
             let mut dropped = Vec::from_iter(
                 found.iter_mut().zip(inputs.chars()).filter(is_refused).flat_map(|it| it.0.take()),
@@ -111,9 +106,8 @@ impl StoredStages {
                 found.is_none() && (self.is_interrupted || self.unfinished.contains(*input))
             });
             self.undone.insert(key.clone(), undone.map(|((task, _), _)| task).collect());
-            let record =
-                StageRecord { other_code: summary.verdict(), ..record(own.computation, inputs, inheritance) };
-            self.stages.push((key, record, inputs));
+            let record = record(own.computation, inputs, inheritance);
+            self.stages.push((key, StageRecord { rejects_other_code: resumed.is_none(), ..record }, inputs));
         }
         let obsolete = self.catalog().obsolete();
         self.stages.retain(|(key, ..)| !obsolete.contains(key));
@@ -131,7 +125,7 @@ fn record(computation: Computation, inputs: &str, inheritance: Inheritance) -> S
         inputs: Payload::Inline(ByteBuf::new()),
         skipped: TaskSet::default(),
         inheritance,
-        other_code: None,
+        rejects_other_code: false,
     }
 }
 
@@ -165,107 +159,9 @@ fn changed_code_or_a_new_parameter_keeps_results_only_in_a_resume() {
         store.run(&[("K=6 f=1", "ab")]);
         store.is_interrupted = true;
         assert_eq!(store.run(&[(edited, "ab")]), "..");
-        assert_eq!(store.rejection, Some(Rejection::Code(vec![name.into()])));
+        assert_eq!(store.rejection, Some(Rejection::Code { names: vec![name.into()], kept_from: 1 }));
         store.resumes = true;
         assert_eq!(store.run(&[(edited, "ab")]), "11", "unclaimed results stay");
-    }
-}
-
-/// The first version has computed `abcd`. The second one runs without a resume, and leaves `unfinished`.
-fn after_an_edit(edited: (&str, &'static str), unfinished: &'static str) -> StoredStages {
-    let mut store = StoredStages::default();
-    store.run(&[("K=6 f=1", "abcd")]);
-    store.unfinished = unfinished;
-    store.run(&[edited]);
-    StoredStages { resumes: true, unfinished: "", ..store }
-}
-
-#[test]
-fn a_resume_takes_nothing_of_a_version_that_another_has_begun_to_replace() {
-    for edited in ["K=6 f=2", "K=6 LOW=1 f=1"] {
-        let mut store = after_an_edit((edited, "abc"), "bc");
-        store.is_interrupted = true;
-        for _ in 0..3 {
-            assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2...", "{edited}");
-            assert_eq!(store.rejection, Some(Rejection::Replaced));
-        }
-    }
-    assert_eq!(after_an_edit(("K=6 LOW=1 f=2", "abcd"), "").run(&[("K=6 LOW=2 f=2", "abcd")]), "....");
-    make(Some(Mistake::ReplacedVersionReused));
-    assert_eq!(after_an_edit(("K=6 f=2", "abc"), "bc").run(&[("K=6 f=3", "abcd")]), "2111");
-}
-
-#[test]
-fn rejected_work_returns_as_the_messages_advise() {
-    let mut store = after_an_edit(("K=6 f=2", "abcd"), "bcd");
-    assert_eq!(store.run(&[("K=6 f=2", "ab")]), "21");
-    assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "2111");
-    assert_eq!(after_an_edit(("K=7 f=2", "abcd"), "bcd").run(&[("-K f=3", "abcd")]), "2111");
-    let mut store = after_an_edit(("K=6 f=2", "abcd"), "bcd");
-    store.resumes = false;
-    assert_eq!(store.run(&[("K=6 f=1", "b")]), "1");
-    store.resumes = true;
-    assert_eq!(store.run(&[("K=6 f=3", "abcd")]), "1111");
-}
-
-#[test]
-fn a_resume_prefers_the_progress_that_it_has_rejected_to_its_own() {
-    let mut store = StoredStages { saves_progress: true, is_interrupted: true, ..StoredStages::default() };
-    store.run(&[("f=1", "a")]);
-    assert_eq!(store.run(&[("f=2", "a")]), ".");
-    store.resumes = true;
-    assert_eq!(store.run(&[("f=2", "a")]), "1");
-}
-
-#[test]
-fn a_rejection_in_one_turn_of_a_sweep_covers_the_others() {
-    for (code, expected) in [(3, ["2", "."]), (2, ["2", "1"])] {
-        let mut store = StoredStages::default();
-        store.run(&[("K=1 f=1", "a"), ("K=2 f=1", "a")]);
-        store.run(&[("K=1 f=2", "a")]);
-        store.resumes = true;
-        let [first, second] = [1, 2].map(|turn| format!("K={turn} f={code}"));
-        assert_eq!(store.run(&[(&first, "a"), (&second, "a")]), expected.join(" "));
-    }
-}
-
-#[test]
-fn a_resume_continues_the_loop_with_the_most_rounds() {
-    for (rounds, expected) in [([9, 2], 1), ([2, 2], 1), ([2, 9], 2)] {
-        let mut store = StoredStages::default();
-        store.run(&[("f=1", "a")]);
-        store.run(&[("f=2", "a")]);
-        let mut catalog = store.catalog();
-        for (key, rounds) in ["f.1.1.0", "f.2.1.0"].into_iter().zip(rounds) {
-            catalog.note_loop(key, Maturity::Progress(Reverse(rounds)));
-        }
-        let candidates = catalog.select(&declare("f=2"), true).candidates;
-        let found = store.find(&mut catalog, &candidates, "a")[0].unwrap();
-        assert_eq!(catalog.holder(found).position().0, expected, "{rounds:?}");
-    }
-}
-
-#[test]
-fn a_version_that_has_only_had_other_inputs_replaces_nothing() {
-    assert_eq!(after_an_edit(("K=6 f=2", "xy"), "").run(&[("K=6 f=3", "abx")]), "112");
-}
-
-#[test]
-fn a_version_that_has_computed_nothing_or_has_resumed_replaces_nothing() {
-    assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "abcd").run(&[("K=6 f=3", "abcd")]), "1111");
-    let mut store = StoredStages { resumes: true, ..StoredStages::default() };
-    store.run(&[("f=1", "ab"), ("f=1", "ab")]);
-    assert_eq!(store.run(&[("f=2", "ac")]), "1.");
-    assert_eq!(store.run(&[("f=3", "abc"), ("f=3", "ab")]), "112 11");
-}
-
-#[test]
-fn only_in_an_interactive_run_is_a_later_use_of_the_name_a_later_version() {
-    for (is_interactive, expected) in [(false, "11"), (true, "1.")] {
-        let mut store = StoredStages { is_interactive, resumes: true, ..StoredStages::default() };
-        store.run(&[("f=1", "ab"), ("f=2", "ab")]);
-        store.undone.insert("f.1.2.0".into(), TaskSet::from_iter([1]));
-        assert_eq!(store.run(&[("f=3", "ab")]), expected);
     }
 }
 
@@ -329,8 +225,7 @@ fn a_redo_takes_effect_once_for_each_command() {
 
 #[test]
 fn the_summary_names_what_has_changed_and_what_to_do() {
-    let wording =
-        Wording { ignore: "ignore {}".into(), redo: "redo {}".into(), resume: "resume".into(), note: None };
+    let wording = Wording { ignore: "ignore {}".into(), redo: "redo {}".into(), note: None };
     let changes = ["score".to_owned()].into();
     let fixed = ReuseSummary { total: 33, reused: 30, retried: 1, changes, ..ReuseSummary::default() };
     assert_eq!(
