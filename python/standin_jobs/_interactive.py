@@ -108,22 +108,39 @@ class InteractiveSession(Session):
             self._request = request
             self._begin_run(key, new_request.redo if new_request else None)
 
-    def place(self, name: str, computation: Mapping[str, Any], keys: Iterable[str], is_in_scope: bool) -> StagePlace:
+    def _entry(
+        self, name: str, computation: Mapping[str, Any], keys: Iterable[str] | None, request: ReuseRequest | None
+    ) -> LedgerEntry:
+        parameters = json.dumps([computation["parameters"], self._revision], sort_keys=True)
+        version = json.dumps([parameters, computation["references"], computation["code"]], sort_keys=True)
+        return LedgerEntry(
+            name,
+            short_hash(parameters),
+            short_hash(version),
+            cell_name(),
+            resumes=bool(request and request.resumes),
+            inputs=list(input_hashes([name] if keys is None else keys)),
+            is_scope=keys is None,
+            has_resumed_run=bool(request and request.resumed_run is not None),
+        )
+
+    def place(
+        self, name: str, computation: Mapping[str, Any], keys: Iterable[str] | None, is_in_scope: bool
+    ) -> StagePlace:
         with self._mutex:
             request, entry = None if self._locations else reuse_request(), None
-            resumes = bool(request and request.resumes)
+            resumes, resumed_run = (request.resumes, request.resumed_run) if request else (False, None)
             # Only its peer knows whether the job has a default directory.
             if (self._jobs or not self._peer) and not is_in_scope:
-                parameters = json.dumps([computation["parameters"], self._revision], sort_keys=True)
-                version = json.dumps([parameters, computation["references"], computation["code"]], sort_keys=True)
-                hashes = short_hash(parameters), short_hash(version)
-                entry = LedgerEntry(name, *hashes, cell_name(), resumes, list(input_hashes(keys)))
+                entry = self._entry(name, computation, keys, request)
             if (self._peer.is_alone and self._is_idle()) if self._peer else not self._is_closed:
                 self._select_run(name, entry, request)
             peer = self.peer()
             if entry and self._jobs:
+                if resumes and resumed_run is None and self._jobs[-1].has_delivered_last(entry):
+                    resumes = entry.resumes = False
                 self._jobs[-1].ledger.add(entry)
-            return StagePlace(name, peer, resumes, entry, is_interactive=True)
+            return StagePlace(name, peer, resumes, entry, is_interactive=True, resumed_run=resumed_run)
 
     def note_start(self, stage: StagePlace, responses: ResponseStream) -> None:
         super().note_start(stage, responses)

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import inspect
-import json
 import os
 import pickle
 import sys
@@ -182,8 +181,8 @@ class Job:
     stage or of other code must be from the same cell. When the cell that finishes the job succeeds, the results that
     the job has used are deleted, and any others are kept for a week. A job that is still open ends when another one
     starts with one of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or after a
-    failure of its last stage's cell or the kernel's last one, respectively. `STANDIN_RESUME` and `STANDIN_REDO` apply
-    to the next cell that starts a stage.
+    failure of its last stage's cell or the kernel's last one, respectively. `STANDIN_RESUME`, `STANDIN_RESUME_FROM` and
+    `STANDIN_REDO` apply to the next cell that starts a stage.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its
@@ -471,8 +470,7 @@ class Job:
         computation = compute()
         step = refusing_changes(make_step(definitions), name, computation, compute)
         described = self._describe(computation, function, inputs=0)
-        # The end of a scope deletes its stages, so one with other parameters must not select their directory.
-        place = session.place(name, described, [json.dumps(described["parameters"], sort_keys=True)], not is_outermost)
+        place = session.place(name, described, None, not is_outermost)
         mark_work(place.marks, 0)
         call: dict[str, object] = {"name": name, "computation": described | place.reuse}
         if session.is_positional:

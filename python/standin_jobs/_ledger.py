@@ -48,11 +48,19 @@ class LedgerEntry:
     #: Whether it takes the results of other code.
     resumes: bool
     inputs: list[str]
+    is_scope: bool = False
+    #: Whether the user has named the run that it resumes.
+    has_resumed_run: bool = False
+    #: Whether a success has used its results.
+    is_delivered: bool = False
     started: float = field(default_factory=time.time)
     marks: str = ""
 
     def _bytes(self) -> bytes:
         return Path(self.marks).read_bytes()
+
+    def store(self) -> None:
+        Path(self.marks).with_suffix(".json").write_text(json.dumps(vars(self)))
 
     def note_complete(self) -> None:
         """The byte after those of the tasks says so."""
@@ -80,7 +88,7 @@ class Ledger:
         marks.parent.mkdir(parents=True, exist_ok=True)
         marks.write_bytes(bytes(len(entry.inputs) + 1))
         entry.marks = str(marks)
-        marks.with_suffix(".json").write_text(json.dumps(vars(entry)))
+        entry.store()
 
     def entries(self, name: str | None = None) -> Iterator[LedgerEntry]:
         for path in self._directory.glob(f"{'*' if name is None else short_hash(name)}/*.json"):
@@ -94,7 +102,9 @@ class Ledger:
         resumed = {(entry.name, entry.version) for entry in entries if entry.resumes}
         # The version `None` stands for all.
         inputs: dict[tuple[str, str | None], set[str]] = {}
+        delivered = set()
         for entry in used:
+            delivered.add(entry.marks)
             version = None if (entry.name, entry.version) in resumed else entry.version
             inputs.setdefault((entry.name, version), set()).update(entry.inputs)
         remaining = set()
@@ -103,6 +113,9 @@ class Ledger:
                 entry.note_used(inputs.get((entry.name, version), set()))
             if entry.unused():
                 remaining.add(entry.name)
-            else:
+            elif entry.marks in delivered:
+                entry.is_delivered = True
+                entry.store()
+            elif not entry.is_delivered:
                 Path(entry.marks).with_suffix(".json").unlink()
         return sorted(remaining)

@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import _process
+from ._errors import JobError
 
 RESUME_VARIABLE = "STANDIN_RESUME"
+RESUME_FROM_VARIABLE = "STANDIN_RESUME_FROM"
 REDO_VARIABLE = "STANDIN_REDO"
 
 
@@ -36,19 +38,33 @@ class ReuseRequest:
 
     execution: object
     resumes: bool
+    resumed_run: int | None
     redo: str | None
 
 
 _request: ReuseRequest | None = None
 
 
+def _unquoted(variable: str) -> str:
+    return os.environ.get(variable, "").strip().strip("\"'")
+
+
+def _take_resumed_run() -> int | None:
+    text = _unquoted(RESUME_FROM_VARIABLE)
+    if text and not (text.isdecimal() and len(text) < 20):
+        raise JobError(f"{RESUME_FROM_VARIABLE} must be the number of a run, as a message gives it, not {text!r}")
+    os.environ.pop(RESUME_FROM_VARIABLE, None)
+    return int(text) if text else None
+
+
 def reuse_request() -> ReuseRequest | None:
     """Takes the variables for the running cell. They would otherwise apply to all later edits in the kernel."""
     global _request
-    resumes = os.environ.get(RESUME_VARIABLE, "").strip().strip("\"'").lower() in ("true", "1", "yes", "on")
+    resumed_run = _take_resumed_run()
+    resumes = resumed_run is not None or _unquoted(RESUME_VARIABLE).lower() in ("true", "1", "yes", "on")
     if resumes or REDO_VARIABLE in os.environ:
         os.environ.pop(RESUME_VARIABLE, None)
-        _request = ReuseRequest(_execution(), resumes, os.environ.pop(REDO_VARIABLE, None))
+        _request = ReuseRequest(_execution(), resumes, resumed_run, os.environ.pop(REDO_VARIABLE, None))
     elif _request and _request.execution is not _execution():
         _request = None
     return _request

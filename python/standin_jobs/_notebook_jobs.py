@@ -4,7 +4,7 @@ Two rules take the place of that identity:
 
 - A stage runs in the directory that has the most work for it, if any has.
 - A success deletes only the work that it has used. A directory with other work is *set aside* for a week. Its used
-  results must not return, so only a stage that needs exactly that other work runs there, or one that resumes it.
+  results must not return, so a stage runs there only for the sake of that other work, and resumes no used version.
 """
 
 import contextlib
@@ -43,6 +43,15 @@ class NotebookJob(KeptJob):
 
     def match(self, stage: LedgerEntry) -> "Match":
         return EarlierJob(self.directory, self.key).match(stage)
+
+    def has_delivered_last(self, stage: LedgerEntry) -> bool:
+        """Whether a resume would continue with used results. A later version may have run in another directory."""
+        if not self.has_used_results():
+            return False
+        work = (it for it in _read_work(self.directory, stage.name) if it.unused or it.entry.is_delivered)
+        entries = (it.entry for it in work if it.entry.parameters == stage.parameters)
+        last = max(entries, key=lambda entry: entry.started, default=None)
+        return last is not None and last.is_delivered
 
     def has_used_results(self) -> bool:
         return (self.directory / _HAS_USED_RESULTS).exists()
@@ -130,15 +139,23 @@ class EarlierJob:
         """A complete stage belongs to its cell, because another cell's success would take a seed or a split from it."""
         exact: set[str] = set()
         latest, inputs, is_set_aside = Match(), set(stage.inputs), self.is_set_aside()
-        for entry, is_complete, unused in self.work(stage.name):
+        work = self.work(stage.name)
+        delivered = (it.entry for it in work if it.entry.is_delivered and it.entry.parameters == stage.parameters)
+        undelivered = inputs.difference(*(entry.inputs for entry in delivered))
+        for entry, is_complete, unused in (it for it in work if not it.entry.is_delivered):
             if entry.version == stage.version and (entry.cell == stage.cell or not is_complete):
                 common = unused & inputs
                 exact |= common
-            elif entry.cell == stage.cell and stage.resumes:
+            elif entry.cell != stage.cell:
+                continue
+            elif stage.has_resumed_run or (stage.resumes and not is_set_aside):
                 # If the latest version has no work, an older one must not take its place.
                 common = inputs.intersection(entry.inputs)
+            elif stage.resumes or entry.parameters == stage.parameters:
+                common = unused & (undelivered if is_set_aside else inputs)
             else:
-                common = unused & inputs if entry.cell == stage.cell and not is_set_aside else set()
+                # The end of a scope deletes its stages, so one with other parameters must not select their directory.
+                common = set() if is_set_aside or stage.is_scope else unused & inputs
             if common:
                 latest = max(latest, Match(0, entry.parameters == stage.parameters, entry.started))
         return latest._replace(exact=0 if stage.resumes else len(exact))
@@ -172,7 +189,7 @@ def report_new_job(stage: LedgerEntry) -> None:
                 _process.report(f"standin: this is a new job, because an open one is using the work of {stage.name}")
                 return
         elif not job.is_set_aside() and (cells := {it.entry.cell for it in job.work(stage.name) if it.unused}):
-            owner = "other inputs" if stage.cell in cells else "another cell"
+            owner = "other inputs or parameters" if stage.cell in cells else "another cell"
             _process.report(
                 f"standin: this is a new job. The kept work of {stage.name} belongs to {owner}; if you no longer "
                 f"need it, run: standin jobs delete --unfinished {job.directory.name}"

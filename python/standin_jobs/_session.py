@@ -32,11 +32,12 @@ class StagePlace:
     #: Only a notebook's job without settings has one, outside of scopes.
     entry: LedgerEntry | None = None
     is_interactive: bool = False
+    resumed_run: int | None = None
 
     @property
-    def reuse(self) -> dict[str, bool]:
+    def reuse(self) -> dict[str, int | None]:
         """What the peer needs to know beside the computation."""
-        return {"resumes": self.resumes, "is_interactive": self.is_interactive}
+        return {"resumes": self.resumes, "resumed_run": self.resumed_run, "is_interactive": self.is_interactive}
 
     @property
     def marks(self) -> str | None:
@@ -97,8 +98,10 @@ class Session:
     def revise(self, revision: int | None, send: Callable[[], object]) -> None:
         send()
 
-    def place(self, name: str, computation: Mapping[str, Any], keys: Iterable[str], is_in_scope: bool) -> StagePlace:
-        """`keys` are those of the stage's inputs."""
+    def place(
+        self, name: str, computation: Mapping[str, Any], keys: Iterable[str] | None, is_in_scope: bool
+    ) -> StagePlace:
+        """`keys` are those of the stage's inputs. A scope or loop has none."""
         return StagePlace(name, self.peer())
 
     def note_start(self, stage: StagePlace, responses: ResponseStream) -> None:

@@ -21,8 +21,6 @@ import os, time, joblib, standin_jobs as standin
 from standin_jobs.joblib import Backend
 def fit(n):
     if n == 3 and not os.path.exists("fixed"):
-        # The previous result may still be settling, and the end of the job would void it.
-        time.sleep(0.3)
         raise ValueError
     with open("runs", "a") as file:
         file.write(f"{n}\\n")
@@ -198,6 +196,51 @@ def test_a_resume_in_an_open_job_continues_the_latest_version(site: Site) -> Non
     work = WORK.format("range(1, 4)")
     cells = [OPEN, scaled("1"), work, "os.remove('fixed')", scaled("10"), work, "open('fixed', 'w')", scaled("100")]
     assert kernel(site, *cells, "%env STANDIN_RESUME=true", f"assert {work} == [10, 20, 300]").out == "11111101111\n"
+
+
+def test_a_resume_from_the_advised_run_undoes_a_cell_and_applies_to_one(site: Site) -> None:
+    site.touch("fixed")
+    cells = [scaled("1"), check_block([1, 2, 3]) + "; typo", "os.remove('fixed')", scaled("10"), check_block([])]
+    cells += ["%env STANDIN_RESUME_FROM=first", check_block([]), "%env STANDIN_RESUME_FROM=1", check_block([10, 20, 3])]
+    ended = kernel(site, *cells, "assert 'STANDIN_RESUME_FROM' not in os.environ")
+    assert ended.out == "11011010111\n"
+    ended.exits(0, "stop and set STANDIN_RESUME_FROM=1", "must be the number of a run")
+
+
+def test_the_advice_in_an_open_job_is_about_the_latest_version(site: Site) -> None:
+    site.touch("fixed")
+    work = WORK.format("range(1, 4)")
+    cells = [OPEN, scaled("1"), work, "os.remove('fixed')", scaled("10"), work, scaled("100"), WORK.format("[3, 1]")]
+    cells += ["open('fixed', 'w')", "%env STANDIN_RESUME_FROM=1", f"assert {WORK.format('[2, 3]')} == [20, 300]"]
+    ended = kernel(site, *cells)
+    assert (ended.out, "STANDIN_RESUME_FROM=1" in ended.err, "FROM=0" in ended.err) == ("111111010111\n", True, False)
+
+
+def test_a_resume_brings_back_no_results_that_a_success_has_used(site: Site) -> None:
+    cells = [scaled("1"), check_block([]), "open('fixed', 'w')", scaled("10"), check_block([10, 20, 30])]
+    cells += [scaled("100"), check_block([100, 200, 300]), scaled("1000"), "%env STANDIN_RESUME=true"]
+    assert kernel(site, *cells, check_block([1000, 2000, 3000])).out == "11011111111\n"
+
+
+@pytest.mark.parametrize("variable", ["", "%env STANDIN_RESUME=true"])
+def test_a_full_run_after_trials_says_how_to_keep_the_earlier_work(site: Site, variable: str) -> None:
+    trials = [scaled("10"), WORK_BLOCK.format("[1]"), scaled("100"), WORK_BLOCK.format("[1]")]
+    kernel(site, scaled("1"), check_block([]), *trials)
+    site.touch("fixed")
+    full = kernel(site, scaled("100"), variable or "pass", check_block([100, 200, 300]))
+    assert (full.out, "STANDIN_RESUME_FROM=" in full.err) == ("1111\n", True)
+
+
+def test_the_advice_of_a_trial_still_works_after_a_failed_full_run(site: Site) -> None:
+    trial = [scaled("10"), WORK_BLOCK.format("[1]"), WORK_BLOCK.format("[3, 2]")]
+    cells = [scaled("1"), check_block([]), *trial, "open('fixed', 'w')", "%env STANDIN_RESUME_FROM=1"]
+    assert kernel(site, *cells, "with standin.Job() as job: assert job.map(work, [2]) == [2]").out == "110110111\n"
+
+
+def test_a_resume_continues_a_scope_whose_fix_adds_a_constant(site: Site) -> None:
+    scope = f"with standin.Job() as job: assert job.scope(lambda: {WORK.format('range(1, 4)')}) == [1, 2, 30]"
+    cells = [scaled("1"), scope, "open('fixed', 'w')", "N = 10", scaled("N"), "%env STANDIN_RESUME=true", scope]
+    assert (kernel(site, *cells).out, take_runs(site), kept_jobs(site)) == ("11011111\n", ["1", "2", "3"], [])
 
 
 def test_a_job_that_is_opened_again_keeps_the_complete_work_of_a_failed_cell(site: Site) -> None:
