@@ -232,9 +232,9 @@ def test_a_full_run_after_trials_says_how_to_keep_the_earlier_work(site: Site, v
 
 
 def test_the_advice_of_a_trial_still_works_after_a_failed_full_run(site: Site) -> None:
-    trial = [scaled("10"), WORK_BLOCK.format("[1]"), WORK_BLOCK.format("[3, 2]")]
-    cells = [scaled("1"), check_block([]), *trial, "open('fixed', 'w')", "%env STANDIN_RESUME_FROM=1"]
-    assert kernel(site, *cells, "with standin.Job() as job: assert job.map(work, [2]) == [2]").out == "110110111\n"
+    trial = [scaled("10"), WORK_BLOCK.format("[1]"), scaled("typo"), WORK_BLOCK.format("[1, 2]")]
+    cells = [scaled("1"), check_block([]), *trial, "%env STANDIN_RESUME_FROM=1"]
+    assert kernel(site, *cells, "with standin.Job() as job: assert job.map(work, [2]) == [2]").out == "110111011\n"
 
 
 def test_a_resume_continues_a_scope_whose_fix_adds_a_constant(site: Site) -> None:
