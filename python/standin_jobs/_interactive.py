@@ -10,7 +10,7 @@ from typing import Any
 from . import _handles, _notebook_jobs
 from ._errors import JobError
 from ._ledger import LedgerEntry, input_hashes, short_hash
-from ._notebook import REDO_VARIABLE, ReuseRequest, after_this_cell, cell_name, reuse_request
+from ._notebook import REDO_VARIABLE, ReuseRequest, after_this_cell, cell_name, cell_number, reuse_request
 from ._notebook_jobs import Match, NotebookJob
 from ._peer import Peer, ResponseStream
 from ._session import Session, StagePlace
@@ -140,7 +140,7 @@ class InteractiveSession(Session):
                 if resumes and resumed_run is None and self._jobs[-1].has_delivered_last(entry):
                     resumes = entry.resumes = False
                 self._jobs[-1].ledger.add(entry)
-            return StagePlace(name, peer, resumes, entry, is_interactive=True, resumed_run=resumed_run)
+            return StagePlace(name, peer, resumes, entry, cell=cell_number(), resumed_run=resumed_run)
 
     def note_start(self, stage: StagePlace, responses: ResponseStream) -> None:
         super().note_start(stage, responses)

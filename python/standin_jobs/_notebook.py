@@ -32,6 +32,18 @@ def cell_name() -> str:
     return str(getattr(getattr(_execution(), "info", None), "cell_id", "") or _process.notebook_name())
 
 
+_numbered: tuple[object, int] = (object(), 0)
+
+
+def cell_number() -> int:
+    """Counts the executions of cells that have asked for it, from 1."""
+    global _numbered
+    execution, number = _numbered
+    if execution is not _execution():
+        _numbered = _execution(), number + 1
+    return _numbered[1]
+
+
 @dataclass(eq=False)
 class ReuseRequest:
     """The variables with which the user asks for a resume or a redo."""

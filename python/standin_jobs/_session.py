@@ -31,13 +31,14 @@ class StagePlace:
     resumes: bool = False
     #: Only a notebook's job without settings has one, outside of scopes.
     entry: LedgerEntry | None = None
-    is_interactive: bool = False
+    #: The number of its cell, or 0 in a script.
+    cell: int = 0
     resumed_run: int | None = None
 
     @property
     def reuse(self) -> dict[str, int | None]:
         """What the peer needs to know beside the computation."""
-        return {"resumes": self.resumes, "resumed_run": self.resumed_run, "is_interactive": self.is_interactive}
+        return {"resumes": self.resumes, "resumed_run": self.resumed_run, "cell": self.cell}
 
     @property
     def marks(self) -> str | None:

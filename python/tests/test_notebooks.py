@@ -213,7 +213,14 @@ def test_the_advice_in_an_open_job_is_about_the_latest_version(site: Site) -> No
     cells = [OPEN, scaled("1"), work, "os.remove('fixed')", scaled("10"), work, scaled("100"), WORK.format("[3, 1]")]
     cells += ["open('fixed', 'w')", "%env STANDIN_RESUME_FROM=1", f"assert {WORK.format('[2, 3]')} == [20, 300]"]
     ended = kernel(site, *cells)
-    assert (ended.out, "STANDIN_RESUME_FROM=1" in ended.err, "FROM=0" in ended.err) == ("111111010111\n", True, False)
+    assert (ended.out, ended.err.partition("stop and set STANDIN_RESUME_FROM=")[2][:1]) == ("111111010111\n", "1")
+
+
+def test_a_plain_cell_replaces_the_earlier_work_of_other_stages(site: Site) -> None:
+    first, second = "job.map(work, [1], name='first')", WORK.format("range(1, 4)")
+    cells = [OPEN, scaled("1"), first, second, "open('fixed', 'w')", scaled("10"), first, "%env STANDIN_RESUME=true"]
+    ended = kernel(site, *cells, f"assert {second} == [10, 20, 30]")
+    assert (ended.out, "STANDIN_RESUME_FROM=1" in ended.err) == ("1111011111\n", True)
 
 
 def test_a_resume_brings_back_no_results_that_a_success_has_used(site: Site) -> None:

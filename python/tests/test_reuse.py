@@ -396,7 +396,7 @@ def test_a_kept_result_precedes_the_progress_of_other_code(site: Site) -> None:
 @pytest.mark.parametrize(
     ("factor", "variables", "says", "expected"),
     [
-        (10, {"STANDIN_RESUME": "true"}, "1 again, because a run that was no resume has begun", "[10, 20, 40]"),
+        (10, {"STANDIN_RESUME": "true"}, "1 again, because the code has changed, and a later run was", "[10, 20, 40]"),
         (100, {"STANDIN_RESUME": "true"}, "stop and set STANDIN_RESUME_FROM=1", "[10, 20, 400]"),
         (10, {"STANDIN_RESUME_FROM": "1"}, "3 reused (from an earlier version of work)", "[10, 20, 4]"),
     ],
@@ -420,26 +420,59 @@ def test_results_that_a_plain_run_has_begun_to_replace_return_only_on_request(
 
 
 @pytest.mark.parametrize(
-    ("variables", "expected"), [({"STANDIN_RESUME": "true"}, -10), ({"STANDIN_RESUME_FROM": "1"}, -1)]
+    ("name", "variables", "expected"),
+    [
+        ("first", {"STANDIN_RESUME": "true"}, -10),
+        ("first", {"STANDIN_RESUME": "true", "STANDIN_REDO": "first"}, -10),
+        ("renamed", {"STANDIN_RESUME": "true"}, -10),
+        ("first", {"STANDIN_RESUME_FROM": "1"}, -1),
+    ],
 )
 def test_an_edit_also_replaces_the_stages_that_its_plain_run_has_not_reached(
-    site: Site, variables: dict[str, str], expected: int
+    site: Site, name: str, variables: dict[str, str], expected: int
 ) -> None:
     script = """
         def helper(n): return {} * n
-        def first(n): return helper(n)
         def second(n): return -helper(n)
         with standin.Job() as job:
-            job.map(first, [1])
+            job.map(helper, [1], name="{}")
             assert not os.path.exists("stop")
             print(job.map(second, [1]))
         sys.exit(3)
         """
-    site.run(script.format(1)).exits(3)
+    site.run(script.format(1, "first")).exits(3)
     site.touch("stop")
-    site.run(script.format(10)).exits(1, "STANDIN_RESUME_FROM=1")
+    site.run(script.format(10, name)).exits(1, "STANDIN_RESUME_FROM=1" if name == "first" else "renamed: 1 new")
     (site.root / "stop").unlink()
     assert site.python(**variables).exits(3) == f"[{expected}]\n"
+
+
+def test_a_resume_says_that_an_older_version_has_more_rounds(site: Site) -> None:
+    script = """
+        def work(n): return {}
+        def step(number, state):
+            state = state + job.map(work, [number], attempts=1)
+            return standin.Break(state) if number == 3 else state
+        with standin.Job() as job:
+            print(job.iterate(step, []))
+        """
+    site.run(script.format("n or -1 if n < 3 else typo")).exits(70)
+    site.run(script.format("10 if n < 1 else typo")).exits(70)
+    site.python(STANDIN_RESUME="true").exits(70, "may have come further", "STANDIN_RESUME_FROM=1")
+    assert site.run(script.format("30"), STANDIN_RESUME_FROM="1").exits(0) == "[-1, 1, 2, 30]\n"
+
+
+def test_the_advice_to_redo_a_repeated_scope_has_its_name(site: Site) -> None:
+    script = """
+        def work(n): return {} // n
+        def trial(n): return job.map(work, [1, n], attempts=1, concurrency=1)
+        with standin.Job() as job:
+            print([job.scope(trial, n) for n in (1, 0)])
+        """
+    site.run(script.format("1")).exits(70)
+    resumed = site.run(script.format("2"), STANDIN_RESUME="true")
+    resumed.exits(70, "trial (2)[0] work: 1 reused", "STANDIN_REDO=trial")
+    assert "STANDIN_REDO='" not in resumed.err
 
 
 def test_a_result_is_kept_if_the_next_task_fails_immediately(site: Site) -> None:
@@ -460,9 +493,10 @@ def test_a_result_is_kept_if_the_next_task_fails_immediately(site: Site) -> None
 
 @pytest.mark.parametrize("call", ["job.iterate(step, [])", "job.scope(lambda: job.map(work, [1, 2, 3], attempts=1))"])
 @pytest.mark.parametrize("edit", ["typo", "log('waits', n) or wait_for('done') or n"])
-def test_a_version_that_has_computed_nothing_costs_no_loop_or_scope(site: Site, call: str, edit: str) -> None:
+def test_a_plain_run_that_was_a_mistake_costs_no_loop_or_scope(site: Site, call: str, edit: str) -> None:
     script = f"""
         def work(n):
+            assert not os.path.exists("stop")
             return {{}}
         def step(number, state):
             state = state + job.map(work, [number + 1], attempts=1)
@@ -476,12 +510,15 @@ def test_a_version_that_has_computed_nothing_costs_no_loop_or_scope(site: Site, 
     if edit == "typo":
         rejecting.exits(70, "typo")
         site.write(script.format("n"))
+        site.touch("stop")
+        site.python(STANDIN_RESUME="true").exits(70, "STANDIN_RESUME_FROM=1")
+        (site.root / "stop").unlink()
     else:
         wait_until("a task has started", lambda: site.lines("waits"))
         rejecting.signal_group(signal.SIGINT)
         rejecting.exits(130, "to keep the results")
     site.touch("done")
-    assert site.python(STANDIN_RESUME="true").exits(0) == "[-1, -2, -3]\n"
+    assert site.python(STANDIN_RESUME_FROM="1").exits(0) == "[-1, -2, -3]\n"
 
 
 def test_an_edited_grid_reuses_its_fits(site: Site) -> None:

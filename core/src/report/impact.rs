@@ -1,5 +1,6 @@
 //! The state of a cluster's actors, and what the loss of machines would do to them.
 
+use crate::util::is_default;
 use serde::{Deserialize, Serialize};
 
 /// The impact of a failure of some machines, assuming that neither they nor their disks ever return.
@@ -62,10 +63,6 @@ pub struct ActorCounts {
     pub short_of_copies: u64,
     /// Waiting actors that a live peer failed to restore, because its program cannot read their stored state or has not
     /// registered their kind.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub unreadable: u64,
-}
-
-fn is_zero(count: &u64) -> bool {
-    *count == 0
 }

@@ -6,6 +6,7 @@ use std::fmt;
 
 use crate::id::NodeId;
 use crate::report::TaskReport;
+use crate::util::is_default;
 
 /// The progress of a job's tasks across all processes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -46,10 +47,6 @@ pub struct JobReport {
     /// The number of records that were dropped to keep that limit.
     #[serde(skip_serializing_if = "is_default")]
     pub omitted_tasks: u64,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 impl JobReport {

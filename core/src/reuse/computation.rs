@@ -31,8 +31,6 @@ pub struct Declaration {
     pub ignored: BTreeSet<String>,
     /// Whether the code must be the same in all processes, and in later runs unless the user asks to resume.
     pub requires_same_code: bool,
-    /// Whether the code can be edited within a run, so that a later use of the name can be a later version.
-    pub is_interactive: bool,
 }
 
 /// How the parameters of an earlier stage compare to the declared ones.

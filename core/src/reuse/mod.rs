@@ -15,7 +15,10 @@ mod superseded;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Candidates, EarlierStage, Found, GroupSelection, Rejection, ReuseCatalog, WorkProgress};
+pub use catalog::{
+    Candidates, EarlierStage, EditTime, Found, GroupSelection, Rejection, ResumeMode, ReuseCatalog,
+    WorkProgress,
+};
 pub use computation::{Computation, Declaration, Digest, digest};
 pub use record::{Inheritance, InheritedRange, StagePlace, StageRecord};
 pub use runs::{DeclaredRuns, Redo, RunAdmission, RunRequest, RunTerms};

@@ -10,6 +10,7 @@ use serde_bytes::ByteBuf;
 use super::Computation;
 use crate::scheduler::messages::Payload;
 use crate::scheduler::{TaskSet, Worker};
+use crate::util::is_default;
 
 /// The parts of the key of a stage with declared parameters. No other key has a dot in its last component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +51,11 @@ pub struct StageRecord {
     pub skipped: TaskSet,
     pub inheritance: Inheritance,
     /// Whether it requires the same code, and its run is no resume.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub rejects_other_code: bool,
+    /// Rises whenever an interactive program's code may have been edited. It is 0 in other programs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cell: u64,
 }
 
 /// Consecutive tasks whose results are those of consecutive tasks of an earlier stage.

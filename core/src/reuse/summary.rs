@@ -30,6 +30,8 @@ pub struct ReuseSummary {
     /// The tasks that have stored work, but run again.
     pub redone: usize,
     pub rejected: Option<(usize, Rejection)>,
+    /// The run from which a resume would take work of other code that has come further than what is continued.
+    pub further_from: Option<u64>,
     /// Why the program has refused each of some results.
     pub refusals: Vec<String>,
 }
@@ -48,19 +50,30 @@ fn have_changed(names: &[String]) -> String {
     format!("{} {} changed", list_names(names), if names.len() == 1 { "has" } else { "have" })
 }
 
+fn advice_to_keep(run: u64) -> String {
+    format!("to keep the results, stop and set STANDIN_RESUME_FROM={run}")
+}
+
 impl Rejection {
+    /// The run from which a resume takes the work, if only its code is the reason.
+    pub fn kept_from(&self) -> Option<u64> {
+        match self {
+            Self::Code { kept_from, .. } | Self::Replaced { kept_from } => Some(*kept_from),
+            Self::Ambiguous(_) | Self::Parameters(_) => None,
+        }
+    }
+
     fn explain(&self, wording: &Wording) -> String {
         let ignore =
             |names: &[String]| wording.ignore.replace("{}", names.first().map_or("", String::as_str));
-        let keep = |run| format!("to keep the results, stop and set STANDIN_RESUME_FROM={run}");
         match self {
             Self::Code { names, kept_from } => {
-                format!("because {}; {}", have_changed(names), keep(kept_from))
+                format!("because {}; {}", have_changed(names), advice_to_keep(*kept_from))
             }
             Self::Replaced { kept_from } => {
                 format!(
-                    "because a run that was no resume has begun to replace their results; {}",
-                    keep(kept_from)
+                    "because the code has changed, and a later run was no resume; {}",
+                    advice_to_keep(*kept_from)
                 )
             }
             Self::Parameters(names) if wording.ignore.is_empty() => {
@@ -85,7 +98,8 @@ impl Rejection {
 impl ReuseSummary {
     /// Whether the line says more than how much is reused.
     pub fn has_reasons(&self) -> bool {
-        !self.changes.is_empty() || self.redone > 0 || self.rejected.is_some() || !self.refusals.is_empty()
+        let has_unused_work = self.rejected.is_some() || self.further_from.is_some();
+        !self.changes.is_empty() || self.redone > 0 || has_unused_work || !self.refusals.is_empty()
     }
 
     /// `name` is the name of the stage.
@@ -133,6 +147,10 @@ impl ReuseSummary {
                 Vec::from_iter(parts.map(|(count, what)| format!("{count} {what}"))).join(", ")
             }
         };
+        let has_advice = self.rejected.as_ref().is_some_and(|(_, why)| why.kept_from().is_some());
+        if let Some(run) = self.further_from.filter(|_| !has_advice) {
+            text += &format!("; an older version may have come further; {}", advice_to_keep(run));
+        }
         let note = wording.note.as_deref().filter(|_| self.reused > 0);
         text.extend(note.map(|note| format!("; {note}")));
         if note.is_some() || !self.changes.is_empty() {

@@ -232,9 +232,13 @@ fn declared_stages(to: &mut impl SampleSink, spec: &StageSpec) {
         skipped: tasks.clone(),
         inheritance,
         rejects_other_code: false,
+        cell: 0,
     };
     to.named("record of a stage", [record.clone()]);
-    to.named("record of a fresh start", [StageRecord { rejects_other_code: true, ..record.clone() }]);
+    to.named(
+        "record of a fresh start",
+        [StageRecord { rejects_other_code: true, cell: 300, ..record.clone() }],
+    );
     let progress = vec![(1, payload.clone())];
     let (undone, failed) = (tasks.clone(), tasks.clone());
     let remainder = StageRemainder {

@@ -7,3 +7,8 @@ pub mod extension;
 pub mod prng;
 pub mod text;
 pub mod variants;
+
+/// For serde's `skip_serializing_if`.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -264,7 +264,7 @@ pub struct Settings {
     #[arg(value_name = "true|false", value_parser = or_variable::<bool>("STANDIN_RESUME"))]
     #[serde(deserialize_with = "values::in_file")]
     pub resume: Option<bool>,
-    /// Resume, and also keep the results of this run that later ones have begun to replace; a message names the run
+    /// Resume, and also keep the results of this run that a later one has rejected; a message names the run
     #[arg(id = "job_resume_from", long = "job-resume-from", env = unless_blank("STANDIN_RESUME_FROM"))]
     #[arg(value_name = "RUN", allow_negative_numbers = true)]
     #[arg(value_parser = or_variable::<u64>("STANDIN_RESUME_FROM"))]

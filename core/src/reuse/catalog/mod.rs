@@ -16,7 +16,7 @@ use rangemap::RangeMap;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::versions::WorkProgress;
+pub use self::versions::{EditTime, ResumeMode, WorkProgress};
 use super::computation::Relation;
 use super::{Computation, Declaration, Digest, Inheritance, InheritedRange, StagePlace, StageRecord};
 use crate::canary::{Mistake, made};
@@ -78,7 +78,7 @@ pub enum Rejection {
         names: Vec<String>,
         kept_from: u64,
     },
-    /// A run that was no resume has begun to compute them again.
+    /// The code has changed, and a later run was no resume.
     Replaced {
         kept_from: u64,
     },
@@ -94,8 +94,8 @@ const MAX_REJECTED: usize = 8;
 pub struct Candidates {
     /// The groups whose work may be reused, starting with the best.
     pub groups: Vec<usize>,
-    /// Those that have started again after the run that is resumed. The user wants to undo that, so their progress
-    /// comes last.
+    /// Those that were used after the run that the user has named. They may have started again, so their progress comes
+    /// last.
     pub restarted: Vec<usize>,
 }
 
@@ -111,7 +111,8 @@ pub struct ReuseCatalog {
     stages: Vec<CatalogStage>,
     positions: BTreeMap<String, usize>,
     groups: Vec<StageGroup>,
-    edited_runs: BTreeSet<u64>,
+    /// Those of all names.
+    fresh_starts: BTreeSet<EditTime>,
 }
 
 /// The positions of the inputs, ordered by digest and then by position.
@@ -157,7 +158,7 @@ impl ReuseCatalog {
             }
         };
         let stages = earlier.into_iter().map(stage).collect();
-        let mut catalog = Self { stages, positions, groups, edited_runs: BTreeSet::new() };
+        let mut catalog = Self { stages, positions, groups, fresh_starts: BTreeSet::new() };
         for at in (0..catalog.stages.len()).rev() {
             let inheritance = std::mem::take(&mut catalog.stages[at].stored.record.inheritance);
             catalog.hand_over(&inheritance, at);
@@ -271,7 +272,8 @@ impl ReuseCatalog {
     pub fn obsolete(&mut self) -> Vec<String> {
         let mut obsolete = vec![];
         for stages in Vec::from_iter(self.groups.iter().map(|group| group.stages.clone())) {
-            let last_fresh_start = stages.iter().copied().find(|at| self.is_fresh_start(*at));
+            let fresh_starts = stages.iter().copied().filter(|at| self.stages[*at].is_fresh_start());
+            let last_fresh_start = fresh_starts.max_by_key(|at| self.stages[*at].edit_time());
             for at in stages.into_iter().skip(1).filter(|at| Some(*at) != last_fresh_start) {
                 let CatalogStage { stored, done, unfinished, .. } = &self.stages[at];
                 let has_own_work = !(done.is_empty() && unfinished.is_empty());
@@ -291,8 +293,8 @@ impl ReuseCatalog {
         self.groups[group].stages.iter().map(|at| self.stages[*at].stored.position().0)
     }
 
-    /// `run` is the current run. If it is a resume, it keeps the results of other code from the run `resumed` on.
-    pub fn select(&mut self, own: &Declaration, run: u64, resumed: Option<u64>) -> GroupSelection {
+    /// `run` is the current run.
+    pub fn select(&mut self, own: &Declaration, run: u64, mode: ResumeMode) -> GroupSelection {
         let (mut same, mut compatible, mut rejected) = (vec![], vec![], vec![]);
         for group in 0..self.groups.len() {
             match own.relate(self.computation(group)) {
@@ -312,23 +314,28 @@ impl ReuseCatalog {
         }
         let versions =
             same.into_iter().chain(compatible).map(|it| (it, own.changed_version(self.computation(it))));
-        let (same_code, other_code): (Vec<_>, Vec<_>) = versions.partition(|(_, code)| code.is_empty());
+        let (same_code, mut other_code): (Vec<_>, Vec<_>) = versions.partition(|(_, code)| code.is_empty());
         let (same_code, mut kept) = (Vec::from_iter(same_code.into_iter().map(|(group, _)| group)), vec![]);
-        let last_run = run.saturating_sub(1);
-        for (group, names) in other_code.into_iter().filter(|(it, _)| !self.is_replaced_in_its_run(own, *it))
-        {
-            let kept_from = self.run_that_keeps(own, group, last_run);
-            match resumed {
-                Some(resumed) if resumed.min(last_run) <= kept_from => kept.push(group),
-                Some(_) => rejected.push((0, Rejection::Replaced { kept_from }, group)),
-                None => rejected.push((0, Rejection::Code { names, kept_from }, group)),
+        other_code.sort_by_cached_key(|(group, _)| Reverse(self.last_use(*group)));
+        for (group, names) in other_code.into_iter().filter(|(it, _)| !self.is_overtaken(own, *it)) {
+            match (mode, self.replaced_after(own, group)) {
+                (ResumeMode::Off, last) => {
+                    let kept_from = last.unwrap_or(run.saturating_sub(1));
+                    rejected.push((0, Rejection::Code { names, kept_from }, group));
+                }
+                (_, None) => kept.push(group),
+                (ResumeMode::From(first), Some(last)) if first <= last => kept.push(group),
+                (_, Some(kept_from)) => rejected.push((0, Rejection::Replaced { kept_from }, group)),
             }
         }
         let has_restarted =
-            |group: &usize| resumed.is_some_and(|run| self.has_fresh_start_after(*group, run));
+            |group: &usize| matches!(mode, ResumeMode::From(run) if self.is_used_after(*group, run));
         let restarted = same_code.iter().chain(&kept).copied().filter(has_restarted).collect();
-        rejected.retain(|(.., group)| self.groups[*group].stages.iter().any(|at| self.has_work(*at)));
-        rejected.sort_unstable_by_key(|(differences, _, group)| (*differences, *group));
+        rejected
+            .retain(|(.., group)| self.groups[*group].stages.iter().any(|at| self.stages[*at].has_work()));
+        rejected.sort_by_cached_key(|(differences, _, group)| {
+            (*differences, Reverse(self.last_use(*group)), *group)
+        });
         let mut holds_work = |group: usize| {
             (0..self.groups[group].stages.len()).any(|at| !self.is_spent(self.groups[group].stages[at]))
         };

@@ -1,18 +1,30 @@
 //! Which versions of the code a resume continues.
 //!
-//! A stage that rejects the work of other code is a *fresh start*, unless it has no work itself, as after a typo. A
-//! resume from a run takes the work of the last fresh start up to that run, and all later work. Older work of other
-//! code is *replaced*. It stays stored, so a resume from an earlier run can take it.
+//! A stage that rejects the work of other code is a *fresh start* for all names, whatever it then computes. A resume
+//! takes other code's work only if its computation has been used since the last fresh start. Older work is *replaced*.
+//! It stays stored, so a resume from an earlier run can take it.
 //!
-//! A run that has recomputed an edited stage is also a fresh start for the names that it has not reached, because the
-//! same edit may have changed them.
+//! Nothing is inferred about the code of the stages that a fresh start has not reached, because the same edit may have
+//! changed them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use super::{CatalogStage, Found, ReuseCatalog};
 use crate::canary::{Mistake, made};
 use crate::reuse::Declaration;
+
+/// Which work of other code a stage takes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ResumeMode {
+    #[default]
+    Off,
+    /// All that has not been replaced.
+    Latest,
+    /// Also what had not been replaced in this run.
+    From(u64),
+}
 
 /// How far a task or a loop has come, starting with the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,8 +35,12 @@ pub enum WorkProgress {
     Nothing,
 }
 
-/// Orders the stages by the time at which their code was read: the run, and in an interactive run also the use.
-type EditTime = (u64, u64);
+/// Orders the stages of all names by the time at which their code was read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EditTime {
+    run: u64,
+    cell: u64,
+}
 
 impl CatalogStage {
     fn has_computed(&self) -> bool {
@@ -34,9 +50,21 @@ impl CatalogStage {
         }
     }
 
-    fn edit_time(&self, own: &Declaration) -> EditTime {
-        let (run, count, _) = self.stored.position();
-        (run, if own.is_interactive { count } else { 0 })
+    pub(super) fn has_work(&self) -> bool {
+        self.has_computed() || !self.stored.record.inheritance.results.is_empty()
+    }
+
+    fn is_complete(&self) -> bool {
+        let has_ended = self.loop_progress.is_none_or(|it| it == WorkProgress::Result);
+        has_ended && self.unfinished.is_empty() && self.stored.remainder.undone.is_empty()
+    }
+
+    pub(super) fn edit_time(&self) -> EditTime {
+        EditTime { run: self.stored.position().0, cell: self.stored.record.cell }
+    }
+
+    pub(super) fn is_fresh_start(&self) -> bool {
+        self.stored.record.rejects_other_code
     }
 }
 
@@ -45,12 +73,9 @@ impl ReuseCatalog {
         self.stages.iter().any(CatalogStage::has_computed)
     }
 
-    /// In a family of loops, the keys of those whose progress can decide between versions, and is not known yet.
+    /// In a family of loops, the keys of those whose progress is not known yet.
     pub fn unexamined_loops(&self) -> Vec<String> {
-        let has_versions =
-            self.groups.len() > 1 && self.stages.iter().any(|it| it.stored.record.rejects_other_code);
-        let loops =
-            self.stages.iter().filter(|it| has_versions && it.loop_progress.is_none() && !it.done.is_empty());
+        let loops = self.stages.iter().filter(|it| it.loop_progress.is_none() && !it.done.is_empty());
         loops.map(|it| it.stored.key.clone()).collect()
     }
 
@@ -70,93 +95,57 @@ impl ReuseCatalog {
         }
     }
 
-    /// Whether the stage has computed or inherited anything, even if a later one has taken that.
-    pub(super) fn has_work(&self, at: usize) -> bool {
-        let stage = &self.stages[at];
-        let mut origins = stage.stored.record.inheritance.results.iter().map(|range| range.2 as usize);
-        stage.has_computed()
-            || origins
-                .any(|it| matches!(stage.origins.get(it), Some(Some(at)) if self.stages[*at].has_computed()))
-    }
-
-    pub(super) fn is_fresh_start(&self, at: usize) -> bool {
-        self.stages[at].stored.record.rejects_other_code && self.has_work(at)
-    }
-
-    /// Even in a resume, a stage takes nothing from its own run.
-    fn follows_an_edit_in_its_run(&self, own: &Declaration, at: usize) -> bool {
-        let (stage, previous) = (&self.stages[at].stored, &self.stages[at.saturating_sub(1)].stored);
-        own.is_interactive
-            && previous.position().0 == stage.position().0
-            && !own.is_same_version(&previous.record.computation, &stage.record.computation)
-            && self.has_work(at)
-    }
-
-    /// Whether it matters what [`Self::edited_runs`] returns for the other names.
+    /// Whether the fresh starts of the other names matter.
     pub fn has_other_version(&self, own: &Declaration) -> bool {
         (0..self.groups.len()).any(|group| !own.changed_version(self.computation(group)).is_empty())
     }
 
-    /// The runs that were no resume, and have computed work with other code than the run before.
-    pub fn edited_runs(&self) -> BTreeSet<u64> {
-        let stages = (0..self.stages.len()).filter(|at| self.has_work(*at)).map(|at| &self.stages[at]);
-        let stages = Vec::from_iter(stages);
-        let runs = Vec::from_iter(stages.chunk_by(|a, b| a.stored.position().0 == b.stored.position().0));
-        let is_same = |one: &CatalogStage, other: &CatalogStage| {
-            let [one, other] = [one, other].map(|it| &it.stored.record.computation);
-            Declaration::default().is_same_version(one, other)
-        };
-        let edited = runs.array_windows().filter_map(|[run, before]| {
-            let mut fresh = run.iter().filter(|it| it.stored.record.rejects_other_code && it.has_computed());
-            fresh.find(|new| !before.iter().any(|old| is_same(new, old)))
-        });
-        edited.map(|stage| stage.stored.position().0).collect()
+    /// Those of this name.
+    pub fn fresh_starts(&self) -> BTreeSet<EditTime> {
+        self.stages.iter().filter(|it| it.is_fresh_start()).map(CatalogStage::edit_time).collect()
     }
 
     /// Takes those of all names.
-    pub fn note_edited_runs(&mut self, runs: BTreeSet<u64>) {
-        self.edited_runs = runs;
+    pub fn note_fresh_starts(&mut self, times: BTreeSet<EditTime>) {
+        self.fresh_starts = times;
     }
 
-    fn last_use(&self, own: &Declaration, group: usize) -> Option<EditTime> {
-        let stages = self.groups[group].stages.iter().filter(|at| self.has_work(**at));
-        stages.map(|at| self.stages[*at].edit_time(own)).max()
+    pub(super) fn last_use(&self, group: usize) -> Option<EditTime> {
+        self.groups[group].stages.iter().map(|at| self.stages[*at].edit_time()).max()
     }
 
-    /// Returns the run of the last fresh start up to the run `from`, if that has replaced the group.
-    fn replacing_run(&self, own: &Declaration, group: usize, from: u64) -> Option<u64> {
-        let last_use = self.last_use(own, group).filter(|_| !made(Mistake::ReplacedVersionReused))?;
-        let time = |at: &usize| self.stages[*at].edit_time(own);
-        let later = (0..self.stages.len()).take_while(|at| time(at).0 >= last_use.0);
-        let later = later.filter(|at| time(at) > last_use && time(at).0 <= from);
-        let starts = Vec::from_iter(
-            later.filter(|at| self.is_fresh_start(*at) || self.follows_an_edit_in_its_run(own, *at)),
-        );
-        let last = starts.iter().map(time).max().unwrap_or(last_use);
-        // The same code may only have ended before it reached the group, as in a sweep.
-        let is_edited = |at: &usize| {
-            !own.is_same_version(&self.stages[*at].stored.record.computation, self.computation(group))
-        };
-        let elsewhere = self.edited_runs.range(..=from).next_back().copied().filter(|run| *run > last.0);
-        elsewhere.or(starts.iter().any(|at| time(at) == last && is_edited(at)).then_some(last.0))
+    pub(super) fn is_used_after(&self, group: usize, run: u64) -> bool {
+        self.last_use(group).is_some_and(|time| time.run > run)
     }
 
-    /// No run number could select such a version alone. Its cell had finished, so the user has seen its results.
-    pub(super) fn is_replaced_in_its_run(&self, own: &Declaration, group: usize) -> bool {
-        own.is_interactive
-            && self.last_use(own, group).is_some_and(|(run, _)| self.replacing_run(own, group, run).is_some())
-    }
-
-    /// The latest run up to `from` whose resume takes the group's work.
-    pub(super) fn run_that_keeps(&self, own: &Declaration, group: usize, mut from: u64) -> u64 {
-        while let Some(run @ 1..) = self.replacing_run(own, group, from) {
-            from = run - 1;
+    /// If the group is replaced, returns the last run from which a resume takes its work.
+    pub(super) fn replaced_after(&self, own: &Declaration, group: usize) -> Option<u64> {
+        let last_use = self.last_use(group).filter(|_| !made(Mistake::ReplacedVersionReused))?;
+        // The number of its own run selects the later version.
+        if self.edits_in_its_run(own, group).any(CatalogStage::has_work) {
+            return Some(last_use.run.saturating_sub(1));
         }
-        from
+        let start = self.fresh_starts.range((Excluded(last_use), Unbounded)).next()?;
+        Some(last_use.run.max(start.run.saturating_sub(1)))
     }
 
-    pub(super) fn has_fresh_start_after(&self, group: usize, run: u64) -> bool {
-        let is_later = |at: usize| self.stages[at].stored.position().0 > run;
-        self.groups[group].stages.iter().any(|at| is_later(*at) && self.is_fresh_start(*at))
+    /// Whether an edited version has finished in the same run. No run number could select that one without this one.
+    pub(super) fn is_overtaken(&self, own: &Declaration, group: usize) -> bool {
+        self.edits_in_its_run(own, group).any(CatalogStage::is_complete)
+    }
+
+    /// The stages of later cells that have another version.
+    fn edits_in_its_run(&self, own: &Declaration, group: usize) -> impl Iterator<Item = &CatalogStage> {
+        let last_use = self.last_use(group).filter(|time| time.cell > 0);
+        let later = last_use.into_iter().flat_map(|last| {
+            self.stages.iter().filter(move |it| it.edit_time().run == last.run && it.edit_time() > last)
+        });
+        later.filter(move |it| !own.is_same_version(&it.stored.record.computation, self.computation(group)))
+    }
+
+    /// Whether a resume that may take `other` would prefer it to `own`.
+    pub fn is_further(&self, other: Found, own: Found) -> bool {
+        let (other, own) = (self.work_progress(other), self.work_progress(own));
+        other <= own && other != WorkProgress::Nothing && own != WorkProgress::Result
     }
 }

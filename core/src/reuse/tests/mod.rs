@@ -3,7 +3,7 @@
 mod versions;
 
 use serde_bytes::ByteBuf;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::canary::{Mistake, make};
@@ -35,6 +35,8 @@ struct StoredStages {
     /// Whether the user asks to keep the results of other code.
     resumes: bool,
     resumed_run: Option<u64>,
+    /// The fresh starts of other names.
+    fresh_starts: BTreeSet<EditTime>,
     /// The inputs whose stored results the next run refuses.
     refused: &'static str,
     /// Whether the next run ends before any of its tasks has finished.
@@ -43,6 +45,7 @@ struct StoredStages {
     unfinished: &'static str,
     /// Whether all unfinished tasks have saved their progress.
     saves_progress: bool,
+    /// Whether each stage has its own cell.
     is_interactive: bool,
     /// Whether the user asks to drop unused work, and the results that the last stage would delete.
     drops: bool,
@@ -81,10 +84,12 @@ impl StoredStages {
     fn run(&mut self, stages: &[(&str, &'static str)]) -> String {
         self.run += 1;
         let (mut catalog, mut lines) = (self.catalog(), vec![]);
-        let resumed = self.resumed_run.or(self.resumes.then_some(self.run - 1));
+        catalog.note_fresh_starts(&self.fresh_starts | &catalog.fresh_starts());
+        let mode = if self.resumes { ResumeMode::Latest } else { ResumeMode::Off };
+        let mode = self.resumed_run.map_or(mode, ResumeMode::From);
         for ((declaration, inputs), count) in stages.iter().zip(1..) {
-            let own = Declaration { is_interactive: self.is_interactive, ..declare(declaration) };
-            let GroupSelection { candidates, rejected } = catalog.select(&own, self.run, resumed);
+            let own = declare(declaration);
+            let GroupSelection { candidates, rejected } = catalog.select(&own, self.run, mode);
             self.rejection = rejected.first().map(|(_, why)| why.clone());
             let mut found = self.find(&mut catalog, &candidates, inputs);
             let is_refused = |(_, input): &(&mut Option<Found>, char)| self.refused.contains(*input);
@@ -106,8 +111,13 @@ impl StoredStages {
                 found.is_none() && (self.is_interrupted || self.unfinished.contains(*input))
             });
             self.undone.insert(key.clone(), undone.map(|((task, _), _)| task).collect());
+            let cell = if self.is_interactive { count } else { 0 };
             let record = record(own.computation, inputs, inheritance);
-            self.stages.push((key, StageRecord { rejects_other_code: resumed.is_none(), ..record }, inputs));
+            self.stages.push((
+                key,
+                StageRecord { rejects_other_code: mode == ResumeMode::Off, cell, ..record },
+                inputs,
+            ));
         }
         let obsolete = self.catalog().obsolete();
         self.stages.retain(|(key, ..)| !obsolete.contains(key));
@@ -126,6 +136,7 @@ fn record(computation: Computation, inputs: &str, inheritance: Inheritance) -> S
         skipped: TaskSet::default(),
         inheritance,
         rejects_other_code: false,
+        cell: 0,
     }
 }
 
@@ -160,7 +171,7 @@ fn changed_code_or_a_new_parameter_keeps_results_only_in_a_resume() {
         store.is_interrupted = true;
         assert_eq!(store.run(&[(edited, "ab")]), "..");
         assert_eq!(store.rejection, Some(Rejection::Code { names: vec![name.into()], kept_from: 1 }));
-        store.resumes = true;
+        store.resumed_run = Some(1);
         assert_eq!(store.run(&[(edited, "ab")]), "11", "unclaimed results stay");
     }
 }

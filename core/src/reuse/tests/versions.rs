@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{StoredStages, declare};
 use crate::canary::{Mistake, make};
-use crate::reuse::{Rejection, WorkProgress};
+use crate::reuse::{Candidates, Rejection, ResumeMode, WorkProgress};
 use crate::scheduler::TaskSet;
 use crate::util::prng::Prng;
 
@@ -71,16 +71,23 @@ fn only_a_resume_from_an_earlier_run_prefers_its_progress() {
         (store.resumes, store.resumed_run) = (true, resumed_run);
         assert_eq!(store.run(&[("f=2", "a")]), expected);
     }
+    let mut store = StoredStages { saves_progress: true, is_interrupted: true, ..StoredStages::default() };
+    store.run(&[("f=1", "a")]);
+    store.run(&[("K=1 f=2", "x")]);
+    store.resumes = true;
+    assert_eq!(store.run(&[("f=2", "a")]), ".");
+    store.resumed_run = Some(1);
+    assert_eq!(store.run(&[("f=2", "a")]), "1");
 }
 
 #[test]
-fn an_edit_in_one_turn_of_a_sweep_covers_the_others() {
-    for (code, expected) in [(2, "2 ."), (1, "1 1")] {
+fn a_plain_run_replaces_the_turns_of_a_sweep_that_it_has_not_reached() {
+    for (resumed_run, expected) in [(None, "2 ."), (Some(1), "2 1")] {
         let mut store = StoredStages::default();
-        store.run(&[("K=1 f=1", "a"), ("K=2 f=1", "a")]);
-        store.run(&[(&format!("K=1 f={code}"), "a")]);
-        store.resumes = true;
-        assert_eq!(store.run(&[("K=1 f=3", "a"), ("K=2 f=3", "a")]), expected);
+        store.run(&[("K=1 f=1", "a"), ("K=2 g=1", "a")]);
+        store.run(&[("K=1 f=2", "a")]);
+        (store.resumes, store.resumed_run) = (true, resumed_run);
+        assert_eq!(store.run(&[("K=1 f=2", "a"), ("K=2 g=2", "a")]), expected);
     }
 }
 
@@ -94,15 +101,47 @@ fn a_resume_from_an_earlier_run_continues_the_loop_with_the_most_rounds() {
         for (key, rounds) in ["f.1.1.0", "f.2.1.0"].into_iter().zip(rounds) {
             catalog.note_loop(key, WorkProgress::Partial(Reverse(rounds)));
         }
-        let candidates = catalog.select(&declare("f=2"), 3, Some(resumed)).candidates;
+        catalog.note_fresh_starts(catalog.fresh_starts());
+        let candidates = catalog.select(&declare("f=2"), 3, ResumeMode::From(resumed)).candidates;
         let found = store.find(&mut catalog, &candidates, "a")[0].unwrap();
         assert_eq!(catalog.holder(found).position().0, expected, "{rounds:?}");
     }
 }
 
 #[test]
-fn a_version_that_has_computed_nothing_or_has_resumed_replaces_nothing() {
-    assert_eq!(after_an_edit(("K=6 f=2", "abcd"), "abcd").run(&[("K=6 f=3", "abcd")]), "1111");
+fn rejected_work_is_reported_unless_the_continued_work_has_come_further() {
+    use WorkProgress::{Nothing, Partial, Result};
+    let mut store = StoredStages::default();
+    store.run(&[("f=1", "a")]);
+    store.run(&[("f=2", "a")]);
+    let mut catalog = store.catalog();
+    let [own, rejected] = [0, 1].map(|group| {
+        store.find(&mut catalog, &Candidates { groups: vec![group], restarted: vec![] }, "a")[0].unwrap()
+    });
+    let [one, four] = [1, 4].map(|rounds| Partial(Reverse(rounds)));
+    let reported = [(four, one), (one, one), (one, Nothing), (Result, four)].map(|pair| (pair, true));
+    let others = [(one, four), (Result, Result), (Nothing, Nothing)].map(|pair| (pair, false));
+    for ((old, new), expected) in reported.into_iter().chain(others) {
+        catalog.note_loop("f.1.1.0", old);
+        catalog.note_loop("f.2.1.0", new);
+        assert_eq!(catalog.is_further(rejected, own), expected, "{old:?}, {new:?}");
+    }
+}
+
+#[test]
+fn a_version_that_a_cell_has_only_begun_to_replace_returns_on_request() {
+    for (resumed_run, expected) in [(1, "1."), (0, "11")] {
+        let mut store = StoredStages { is_interactive: true, ..StoredStages::default() };
+        store.run(&[("f=1", "ab"), ("f=2", "ab")]);
+        store.undone.insert("f.1.2.0".into(), TaskSet::from_iter([1]));
+        (store.resumed_run, store.is_interrupted) = (Some(resumed_run), true);
+        assert_eq!(store.run(&[("f=2", "ab")]), expected);
+        assert_eq!(store.rejection, (resumed_run == 1).then_some(Rejection::Replaced { kept_from: 0 }));
+    }
+}
+
+#[test]
+fn a_version_that_has_resumed_replaces_nothing() {
     let mut store = StoredStages { resumes: true, ..StoredStages::default() };
     store.run(&[("f=1", "ab"), ("f=1", "ab")]);
     assert_eq!(store.run(&[("f=2", "ac")]), "1.");
@@ -134,89 +173,93 @@ fn no_resume_brings_back_a_version_that_was_replaced_within_an_interactive_run()
 }
 
 #[test]
-fn an_edit_also_replaces_the_names_that_its_run_has_not_reached() {
-    for (edited, unfinished, runs) in
-        [("K=6 f=2", "", vec![2]), ("K=6 f=2", "ab", vec![]), ("K=7 f=1", "", vec![])]
+fn a_plain_cell_replaces_the_work_of_earlier_cells_in_its_run() {
+    for (is_interactive, resumed_run, expected) in
+        [(false, None, "1"), (true, None, "."), (true, Some(1), "1")]
     {
-        assert_eq!(Vec::from_iter(after_an_edit((edited, "ab"), unfinished).catalog().edited_runs()), runs);
-    }
-    for (resumed, is_kept) in [(2, false), (1, true)] {
-        let mut store = StoredStages::default();
-        store.run(&[("g=1", "a")]);
-        let mut catalog = store.catalog();
-        catalog.note_edited_runs([2].into());
-        assert_eq!(
-            catalog.select(&declare("g=2"), 3, Some(resumed)).candidates.groups.len(),
-            usize::from(is_kept)
-        );
+        let mut store = StoredStages { is_interactive, ..StoredStages::default() };
+        store.run(&[("K=1 f=1", "a"), ("K=2 g=1", "a")]);
+        (store.resumes, store.resumed_run) = (true, resumed_run);
+        assert_eq!(store.run(&[("K=1 f=2", "a")]), expected);
     }
 }
 
-/// What a user knows about a job, without its catalog.
+#[test]
+fn the_advice_to_ignore_a_constant_keeps_the_results_unless_the_code_has_changed_with_it() {
+    assert_eq!(after_an_edit(("K=7 f=1", "abcd"), "bcd").run(&[("-K f=1", "abcd")]), "2111");
+    let mut store = StoredStages { is_interrupted: true, ..after_an_edit(("K=7 f=2", "abcd"), "bcd") };
+    assert_eq!(store.run(&[("-K f=3", "abcd")]), "2...");
+    assert_eq!(store.rejection, Some(Rejection::Replaced { kept_from: 1 }));
+    store.resumed_run = Some(1);
+    assert_eq!(store.run(&[("-K f=3", "abcd")]), "2111");
+}
+
+/// One name of a program. Its user knows the code that has last used each result, by its run, turn and input.
 #[derive(Default)]
-struct UserHistory {
-    /// The code that has last used each result, by its run, its turn of the sweep and its input.
+struct CheckedName {
+    store: StoredStages,
     users: BTreeMap<(u64, usize, char), u64>,
-    /// The code of the last plain run that had work, and that of all resumes since.
-    accepted: BTreeSet<u64>,
 }
 
-impl UserHistory {
-    /// `origins` is what the store has returned for the last run.
-    fn check(&mut self, store: &StoredStages, code: u64, inputs: &str, origins: &str) {
-        let mut has_work = false;
-        for (turn, origins) in origins.split(' ').enumerate() {
-            for (input, origin) in inputs.chars().zip(origins.chars()) {
-                let run = origin.to_digit(10).map(u64::from);
-                if run.is_some() || !store.unfinished.contains(input) {
-                    has_work = true;
-                    let user =
-                        self.users.insert((run.unwrap_or(store.run), turn, input), code).unwrap_or(code);
-                    assert!(
-                        user == code || (store.resumes && self.accepted.contains(&user)),
-                        "took {input} of the rejected code {user}"
-                    );
-                }
-            }
-        }
-        if has_work {
-            self.accepted.retain(|_| store.resumes);
-            self.accepted.insert(code);
-        }
-    }
-}
-
-fn run_random_versions(seed: u64) {
-    let (mut random, mut store, mut history) =
-        (Prng::new(seed), StoredStages::default(), UserHistory::default());
-    for _ in 0..8 {
-        let (code, inputs) = (random.below(4), *random.pick(&["abcd", "ab", "cd", "bc", "a"]));
-        let turns = Vec::from_iter((0..=random.below(2)).map(|turn| format!("K={turn} f={code}")));
+impl CheckedName {
+    /// Runs a sweep. It may take the results of the `accepted` code.
+    fn run(&mut self, code: u64, turns: u64, accepted: &BTreeSet<u64>, random: &mut Prng) {
+        let store = &mut self.store;
+        let inputs = *random.pick(&["abcd", "ab", "cd", "bc", "a"]);
+        let turns = Vec::from_iter((0..turns).map(|turn| format!("K={turn} f{turn}={code}")));
         let stages = Vec::from_iter(turns.iter().map(|turn| (turn.as_str(), inputs)));
-        (store.resumes, store.unfinished) =
-            (random.chance(50), *random.pick(&["", "abcd", "bcd", "d", "ac"]));
+        (store.rejection, store.unfinished) = (None, *random.pick(&["", "abcd", "bcd", "d", "ac"]));
         let if_resumed = StoredStages { resumes: true, ..store.clone() }.run(&stages);
         let origins = store.run(&stages);
-        history.check(&store, code, inputs, &origins);
         if let Some(Rejection::Code { kept_from, .. }) = store.rejection {
             let undone = StoredStages { resumed_run: Some(kept_from), ..store.clone() }.run(&stages);
             let is_lost = |(before, after)| before != '.' && after == '.';
-            assert!(
-                !if_resumed.chars().zip(undone.chars()).any(is_lost),
-                "seed {seed}: {if_resumed}, {undone}"
-            );
+            assert!(!if_resumed.chars().zip(undone.chars()).any(is_lost), "{if_resumed}, {undone}");
+        }
+        for (turn, origins) in origins.split(' ').enumerate() {
+            for (input, origin) in inputs.chars().zip(origins.chars()) {
+                let run = origin.to_digit(10).map_or(store.run, u64::from);
+                let user = self.users.insert((run, turn, input), code).unwrap_or(code);
+                assert!(accepted.contains(&user), "took {input} of the rejected code {user}");
+            }
+        }
+    }
+}
+
+/// A run need not reach the second name. The user accepts the code of the last plain run, and of all resumes since.
+fn run_random_versions(seed: u64, shares_fresh_starts: bool) {
+    println!("seed {seed}");
+    let (mut random, mut names, mut accepted) =
+        (Prng::new(seed), <[CheckedName; 2]>::default(), BTreeSet::new());
+    for _ in 0..8 {
+        let (code, resumes) = (random.below(4), random.chance(50));
+        accepted.retain(|_| resumes);
+        accepted.insert(code);
+        let starts = BTreeSet::from_iter(names.iter().flat_map(|name| name.store.catalog().fresh_starts()));
+        for (name, turns) in names.iter_mut().zip([1 + random.below(2), random.below(3)]) {
+            name.store.resumes = resumes;
+            if shares_fresh_starts {
+                name.store.fresh_starts = starts.clone();
+            }
+            name.run(code, turns, &accepted, &mut random);
         }
     }
 }
 
 #[test]
 fn random_runs_take_only_accepted_versions_and_the_advice_loses_nothing() {
-    (0..2000).for_each(run_random_versions);
+    (0..2000).for_each(|seed| run_random_versions(seed, true));
 }
 
 #[test]
 #[should_panic = "of the rejected code"]
 fn the_random_runs_detect_a_replaced_version() {
     make(Some(Mistake::ReplacedVersionReused));
-    (0..100).for_each(run_random_versions);
+    (0..100).for_each(|seed| run_random_versions(seed, true));
+}
+
+#[test]
+#[should_panic = "of the rejected code"]
+fn the_random_runs_detect_a_fresh_start_that_another_name_has_missed() {
+    (0..100).for_each(|seed| run_random_versions(seed, false));
 }

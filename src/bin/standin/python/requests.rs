@@ -98,7 +98,8 @@ struct ComputationCall {
     /// Set if a notebook resumes only the stages of one cell. Its job has one process.
     resumes: bool,
     resumed_run: Option<u64>,
-    is_interactive: bool,
+    /// 0 in a script.
+    cell: u64,
     /// The script's working directory, and the files that the parameters and the code name.
     directory: Vec<u8>,
     files: Vec<Vec<u8>>,
@@ -120,7 +121,7 @@ impl ComputationCall {
         let mut all = Parameters::new().advice_to_ignore("pass ignore=[\"{}\"]");
         all = if self.resumes { all } else { all.require_same_code() };
         all = self.resumed_run.into_iter().fold(all, Parameters::resume_from);
-        all = if self.is_interactive { all.interactive() } else { all };
+        all = all.interactive(self.cell);
         all = self.ignored.iter().fold(all, |all, name| all.ignore(name));
         all = self.parameters.iter().fold(all, |all, (name, key)| all.with(name, key));
         all = self.references.iter().fold(all, |all, (name, key)| all.with_reference(name, key));

@@ -65,10 +65,10 @@ pub(super) async fn decide(
     };
     let own = &declared.declaration;
     // Only such programs have runs that reject other code.
-    if (own.requires_same_code || own.is_interactive) && lock(&catalog).has_other_version(own) {
-        declared.run.examine_versions(&stage.peer, &catalog).await?;
+    if (own.requires_same_code || declared.cell > 0) && lock(&catalog).has_other_version(own) {
+        declared.run.examine_versions(&stage.peer, &catalog, declared.is_loop).await?;
     }
-    let selection = lock(&catalog).select(own, declared.run.terms.run, declared.resumed_run);
+    let selection = lock(&catalog).select(own, declared.run.terms.run, declared.resume);
     let mut decider = Decider { stage, declared, catalog, digests, found: vec![], dropped: vec![], summary };
     decider.found = decider.find(&selection.candidates, decider.digests.clone()).await?;
     decider.take_unfinished_scope().await?;
@@ -159,13 +159,19 @@ impl Decider<'_> {
 
     /// Counts the tasks that run again only because of `why`, unless a closer group has had some of them.
     async fn count_rejected(&mut self, group: usize, why: Rejection) -> Result<(), JobError> {
-        if self.summary.rejected.is_some() || self.found.iter().all(Option::is_some) {
+        let has_all = why.kept_from().is_none() && self.found.iter().all(Option::is_some);
+        if self.summary.rejected.is_some() || has_all {
             return Ok(());
         }
         let candidates = Candidates { groups: vec![group], ..Candidates::default() };
         let unused = self.find(&candidates, self.digests.clone()).await?;
-        let count =
-            self.found.iter().zip(unused).filter(|(own, other)| own.is_none() && other.is_some()).count();
+        let (catalog, mut count) = (lock(&self.catalog), 0);
+        for (own, other) in self.found.iter().zip(unused).filter_map(|(own, other)| Some((*own, other?))) {
+            count += usize::from(own.is_none());
+            if own.is_some_and(|own| catalog.is_further(other, own)) {
+                self.summary.further_from = self.summary.further_from.or(why.kept_from());
+            }
+        }
         self.summary.rejected = (count > 0).then_some((count, why));
         Ok(())
     }
@@ -173,7 +179,7 @@ impl Decider<'_> {
     fn apply_redo(&mut self) {
         let (declared, count) = (self.declared, self.stage.plan.count);
         let (terms, place) = (&declared.run.terms, declared.place());
-        if declared.redone_in() == terms.run {
+        if declared.run.redone_in(place.family) == terms.run {
             self.summary.redone = self.found.iter().filter(|found| found.is_none()).count();
         }
         let catalog = lock(&self.catalog);

@@ -5,8 +5,8 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use serde::de::IgnoredAny;
 use serde_bytes::ByteBuf;
 use standin_core::reuse::{
-    Digest, EarlierStage, Inheritance, InheritedRange, ReuseCatalog, RunTerms, StagePlace, StageRecord,
-    WorkProgress,
+    Digest, EarlierStage, EditTime, Inheritance, InheritedRange, ReuseCatalog, RunTerms, StagePlace,
+    StageRecord, WorkProgress,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
+use super::open::digest_of_name;
 use crate::job::retry::retrying;
 use crate::job::runs::ResumeRequest;
 use crate::job::scheduler::messages::{
@@ -56,7 +57,7 @@ pub(crate) struct CurrentRun {
     pub(in crate::job) terms: RunTerms,
     pub(super) request: ResumeRequest,
     families: BTreeMap<String, StageFamily>,
-    edited_runs: OnceCell<BTreeSet<u64>>,
+    fresh_starts: OnceCell<BTreeSet<EditTime>>,
     /// The scope, the digest and the stored digests of the last list of inputs, which the next stage may share.
     pub(super) last_inputs: Mutex<Option<(String, ByteBuf, Payload)>>,
     /// The number of stages that this process has reported without and with a reason.
@@ -69,6 +70,11 @@ fn stage_in(part: &str) -> Option<(&str, StageLocation)> {
     let name = values::key_of(part).strip_suffix(&archive_key(""))?;
     let parked = name.rsplit_once("/parked-").and_then(|(key, number)| Some((key, number.parse().ok()?)));
     Some(parked.map_or((name, StageLocation::Archive), |(key, number)| (key, StageLocation::Parked(number))))
+}
+
+/// Whether the family is outside any loop, and the digest of its name starts like this.
+fn is_root_family(family: &str, digest: &str) -> bool {
+    family.starts_with(digest) && !family.contains('@')
 }
 
 impl CurrentRun {
@@ -97,7 +103,7 @@ impl CurrentRun {
             terms,
             request,
             families,
-            edited_runs: OnceCell::new(),
+            fresh_starts: OnceCell::new(),
             last_inputs: Mutex::default(),
             reported: Default::default(),
             has_dropped_redone: false.into(),
@@ -115,9 +121,14 @@ impl CurrentRun {
     /// Whether an earlier run has had a stage or loop with this name, outside any loop. A new job computes
     /// everything anyway.
     pub(in crate::job) fn can_redo(&self, name: &str) -> bool {
-        let start = super::open::digest_of_name(name);
-        !self.is_resume()
-            || self.families.keys().any(|family| family.starts_with(&start) && !family.contains('@'))
+        let start = digest_of_name(name);
+        !self.is_resume() || self.families.keys().any(|family| is_root_family(family, &start))
+    }
+
+    /// The last run that has asked to compute the whole family again, or 0.
+    pub(super) fn redone_in(&self, family: &str) -> u64 {
+        let mut requests = self.terms.redone.iter();
+        requests.find(|(name, _)| is_root_family(family, &digest_of_name(name))).map_or(0, |(_, run)| *run)
     }
 
     pub(super) async fn log(&self, peer: &Peer, key: &str) -> Result<LogSlice, JobError> {
@@ -150,20 +161,33 @@ impl CurrentRun {
         unless_gone(read.await).map(Option::flatten)
     }
 
-    /// Returns `None` for a new family. The stages from before the run `since` are left out.
+    /// Leaves out the stages from before the run `since`.
+    async fn read_catalog(
+        &self,
+        peer: &Peer,
+        family: &StageFamily,
+        since: u64,
+    ) -> Result<ReuseCatalog, JobError> {
+        let keys = family
+            .locations
+            .keys()
+            .filter(|key| StagePlace::parse(key).is_some_and(|place| place.run >= since));
+        let reads = Vec::from_iter(keys.map(|key| self.earlier_stage(peer, key).boxed()));
+        let stages: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+        Ok(ReuseCatalog::new(stages.into_iter().flatten().collect()))
+    }
+
+    /// Returns `None` for a new family. The stages from before its last redo are left out.
     pub(super) async fn catalog(
         &self,
         peer: &Peer,
-        family: &str,
-        since: u64,
+        name: &str,
     ) -> Result<Option<Arc<Mutex<ReuseCatalog>>>, JobError> {
-        let Some(StageFamily { locations, catalog }) = self.families.get(family) else { return Ok(None) };
+        let Some(family @ StageFamily { locations, catalog }) = self.families.get(name) else {
+            return Ok(None);
+        };
         let load = || async {
-            let keys =
-                locations.keys().filter(|key| StagePlace::parse(key).is_some_and(|place| place.run >= since));
-            let reads = Vec::from_iter(keys.map(|key| self.earlier_stage(peer, key).boxed()));
-            let stages: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
-            let mut catalog = ReuseCatalog::new(stages.into_iter().flatten().collect());
+            let mut catalog = self.read_catalog(peer, family, self.redone_in(name)).await?;
             // Each run would otherwise add one value for every stage.
             let archived =
                 catalog.obsolete().into_iter().filter(|key| locations[key] == StageLocation::Archive);
@@ -179,44 +203,30 @@ impl CurrentRun {
         &self,
         peer: &Peer,
         catalog: &Mutex<ReuseCatalog>,
+        is_loop: bool,
     ) -> Result<(), JobError> {
-        let runs = self.edited_runs.get_or_try_init(|| self.find_edited_runs(peer)).await?;
-        lock(catalog).note_edited_runs(runs.clone());
-        Ok(())
-    }
-
-    /// Also examines all loops that have several versions.
-    async fn find_edited_runs(&self, peer: &Peer) -> Result<BTreeSet<u64>, JobError> {
-        let redone = self.terms.redone.iter().map(|(name, run)| (super::open::digest_of_name(name), *run));
-        let (redone, mut edited) = (Vec::from_iter(redone), BTreeSet::new());
-        for (name, family) in &self.families {
-            let runs = BTreeSet::from_iter(
-                family.locations.keys().filter_map(|key| Some(StagePlace::parse(key)?.run)),
-            );
-            let is_loop = name.ends_with(LOOP_SUFFIX);
-            if runs.len() < 2 && !is_loop {
-                continue;
-            }
-            let since = redone.iter().find(|(start, _)| name.starts_with(start) && !name.contains('@'));
-            let Some(catalog) = self.catalog(peer, name, since.map_or(0, |(_, run)| *run)).await? else {
-                continue;
-            };
-            if is_loop {
-                self.examine_loops(peer, &catalog).await?;
-            }
-            edited.append(&mut lock(&catalog).edited_runs());
-        }
-        Ok(edited)
-    }
-
-    /// Tells the catalog of a family of loops how far each has come.
-    async fn examine_loops(&self, peer: &Peer, catalog: &Mutex<ReuseCatalog>) -> Result<(), JobError> {
-        let keys = lock(catalog).unexamined_loops();
-        for key in keys {
+        let starts = self.fresh_starts.get_or_try_init(|| self.read_fresh_starts(peer)).await?;
+        lock(catalog).note_fresh_starts(starts.clone());
+        let loops = if is_loop && !starts.is_empty() { lock(catalog).unexamined_loops() } else { vec![] };
+        for key in loops {
             let progress = self.loop_progress(peer, &key).await?;
             lock(catalog).note_loop(&key, progress);
         }
         Ok(())
+    }
+
+    /// The stages of a loop add nothing to the fresh start of the loop itself.
+    async fn read_fresh_starts(&self, peer: &Peer) -> Result<BTreeSet<EditTime>, JobError> {
+        let mut starts = BTreeSet::new();
+        for (name, family) in self.families.iter().filter(|(name, _)| is_root_family(name, "")) {
+            // A redo drops the work of a fresh start, but not what that has meant for the other names.
+            if self.redone_in(name) > 0 {
+                starts.append(&mut self.read_catalog(peer, family, 0).await?.fresh_starts());
+            } else if let Some(catalog) = self.catalog(peer, name).await? {
+                starts.append(&mut lock(&catalog).fresh_starts());
+            }
+        }
+        Ok(starts)
     }
 
     async fn loop_progress(&self, peer: &Peer, key: &str) -> Result<WorkProgress, JobError> {
@@ -228,7 +238,7 @@ impl CurrentRun {
         let first_step = round_prefix(key, 1);
         let families = self.families.range(first_step.clone()..).map(|(family, _)| family);
         for family in Vec::from_iter(families.take_while(|family| family.starts_with(&first_step))) {
-            if self.catalog(peer, family, 0).await?.is_some_and(|inner| lock(&inner).has_computed()) {
+            if self.catalog(peer, family).await?.is_some_and(|inner| lock(&inner).has_computed()) {
                 return Ok(WorkProgress::Partial(Reverse(0)));
             }
         }

@@ -1,8 +1,8 @@
 //! Opens a stage with declared parameters, or checks that another process has opened the same computation.
 
 use standin_core::reuse::{
-    Declaration, Digest, Redo, ReuseCatalog, ReuseSummary, StagePlace, StageRecord, Wording, digest,
-    list_names,
+    Declaration, Digest, Redo, ResumeMode, ReuseCatalog, ReuseSummary, StagePlace, StageRecord, Wording,
+    digest, list_names,
 };
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -38,8 +38,8 @@ pub(in crate::job::tasks) struct DeclaredStage {
     /// Its key if it had no parameters.
     position: String,
     pub(super) declaration: Declaration,
-    /// The run that it continues, unless it rejects the results of other code.
-    pub(super) resumed_run: Option<u64>,
+    pub(super) resume: ResumeMode,
+    pub(super) cell: u64,
     pub(super) is_loop: bool,
     /// The name by which the user can redo it. A stage in a loop has none, because later rounds depend on it.
     pub(super) root_name: Option<String>,
@@ -54,6 +54,13 @@ pub(super) fn digest_of_name(name: &str) -> String {
 fn shell_word(name: &str) -> String {
     let is_plain = name.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
     if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', "'\\''")) }
+}
+
+/// The name of the outermost loop in a title such as `search (2)[0] fit`.
+fn outermost_name(title: &str) -> &str {
+    let title = title.split('[').next().unwrap_or_default();
+    let numbered = title.strip_suffix(')').and_then(|it| it.rsplit_once(" ("));
+    numbered.filter(|(_, count)| count.parse::<u64>().is_ok()).map_or(title, |(name, _)| name)
 }
 
 impl DeclaredStage {
@@ -76,9 +83,11 @@ impl DeclaredStage {
         if declaration.computation.code.is_empty() && !declaration.requires_same_code {
             declaration.computation.code.insert(PROGRAM.into(), digest(&run.request.program));
         }
-        let resumes = run.request.resumes || !declaration.requires_same_code;
-        let previous_run = resumes.then_some(run.terms.run.saturating_sub(1));
-        let resumed_run = parameters.resumed_run.or(run.request.resumed_run).or(previous_run);
+        let resume = match parameters.resumed_run.or(run.request.resumed_run) {
+            Some(first) => ResumeMode::From(first),
+            None if run.request.resumes || !declaration.requires_same_code => ResumeMode::Latest,
+            None => ResumeMode::Off,
+        };
         let redo =
             if run.request.command.is_some() { "resume with --redo {}" } else { "set STANDIN_REDO={}" };
         let wording = Wording {
@@ -88,16 +97,21 @@ impl DeclaredStage {
         };
         let root_name = name.scope.is_root().then(|| text.clone());
         let position = name.position.clone();
-        Ok(Self { run, key, position, declaration, resumed_run, is_loop, root_name, wording })
+        Ok(Self {
+            run,
+            key,
+            position,
+            declaration,
+            resume,
+            cell: parameters.cell,
+            is_loop,
+            root_name,
+            wording,
+        })
     }
 
     pub(super) fn place(&self) -> StagePlace<'_> {
         StagePlace::parse(&self.key).unwrap_or(StagePlace { family: "", run: 0, count: 0, retry: 0 })
-    }
-
-    /// The last run that has asked to compute the whole stage again, or 0.
-    pub(super) fn redone_in(&self) -> u64 {
-        self.root_name.as_ref().and_then(|name| self.run.terms.redone.get(name)).copied().unwrap_or_default()
     }
 
     /// A wrong index would leave the result in place that the user wants to replace.
@@ -119,16 +133,14 @@ impl DeclaredStage {
         stage: &ActiveStage,
     ) -> Result<Option<Arc<Mutex<ReuseCatalog>>>, JobError> {
         match self.place() {
-            StagePlace { family, retry: 0, .. } => {
-                self.run.catalog(&stage.peer, family, self.redone_in()).await
-            }
+            StagePlace { family, retry: 0, .. } => self.run.catalog(&stage.peer, family).await,
             _ => Ok(None),
         }
     }
 
     fn describe(&self, stage: &ActiveStage, summary: &ReuseSummary) -> String {
         let name = &stage.plan.name;
-        let outermost = self.root_name.as_deref().or(name.title.split('[').next()).unwrap_or_default();
+        let outermost = self.root_name.as_deref().unwrap_or_else(|| outermost_name(&name.title));
         summary.describe(&shell_word(outermost), &self.wording)
     }
 
@@ -183,7 +195,8 @@ async fn propose(stage: &ActiveStage, declared: &DeclaredStage) -> Result<StageL
         inputs: inputs.clone(),
         skipped: plan.succeeded.clone(),
         inheritance,
-        rejects_other_code: declared.resumed_run.is_none(),
+        rejects_other_code: declared.resume == ResumeMode::Off,
+        cell: declared.cell,
     };
     let record = store(stage, "record", codec::encode(&record)?, INLINE_RECORD_BYTES).await?;
     let spec = StageSpec { count: if declared.is_loop { 0 } else { total }, inherited, ..stage.spec() };

@@ -49,6 +49,7 @@ pub struct Parameters {
     pub(in crate::job::tasks) note: Option<String>,
     pub(super) continues_unfinished: bool,
     pub(super) resumed_run: Option<u64>,
+    pub(super) cell: u64,
 }
 
 impl Parameters {
@@ -115,11 +116,10 @@ impl Parameters {
         Self { resumed_run: Some(run), ..self }
     }
 
-    /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. If a run has used the name
-    /// with several versions, a resume continues the last one instead of the first.
-    pub fn interactive(mut self) -> Self {
-        self.declaration.is_interactive = true;
-        self
+    /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. `cell` starts at 1, and rises
+    /// whenever the code may have been edited. A resume then continues the last version instead of the first.
+    pub fn interactive(self, cell: u64) -> Self {
+        Self { cell, ..self }
     }
 
     /// For a scope whose stages all declare their own parameters: continues an unfinished scope of this name even if
