@@ -562,20 +562,22 @@ def test_a_repeated_cell_continues_after_an_interrupt_and_in_a_new_session(site:
         sys.ps1 = ">>> "
         def work(n):
             log("runs", n)
-            wait_for(f"go-{n}")
+            if n and not os.path.exists(f"started-{n}"):
+                open(f"started-{n}", "w").close()
+                wait_for("never")
             return n
         job = standin.Job()
         for _ in range(2):
             try:
                 for index, _ in job.results(work, range(3), concurrency=1):
                     if not os.path.exists(f"go-{index + 1}"):
+                        wait_for(f"started-{index + 1}")
                         open(f"go-{index + 1}", "w").close()
                         raise KeyboardInterrupt
             except KeyboardInterrupt:
                 continue
             break
         """)
-    site.touch("go-0")
     site.python().exits(0, "work: 1 reused", "is kept in")
     site.touch("go-3")
     site.python().exits(0, "work: 2 reused")
