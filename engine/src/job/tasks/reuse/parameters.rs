@@ -116,8 +116,8 @@ impl Parameters {
         Self { resumed_run: Some(run), ..self }
     }
 
-    /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. `cell` starts at 1, and rises
-    /// whenever the code may have been edited. A resume then continues the last version instead of the first.
+    /// For a program whose [code](Self::code) is edited while it runs, such as a notebook. `cell` starts at 1, and
+    /// rises whenever the code may have been edited. A resume then continues the last version instead of the first.
     pub fn interactive(self, cell: u64) -> Self {
         Self { cell, ..self }
     }
