@@ -22,7 +22,7 @@ from ._interactive import InteractiveSession
 from ._keys import KeyMaker, lambda_outline
 from ._ledger import mark_work
 from ._modules import LocalModules
-from ._notebook import after_each_cell
+from ._notebook import around_each_cell
 from ._options import StageOptions, check_function, checked_count, stage_call, variable_names
 from ._peer import ResponseStream
 from ._scopes import Break, OpenSteps, Step, refusing_changes, write_value
@@ -41,7 +41,7 @@ _FOR_STAGE = "for_stage"
 _ONCE_NOTE = "a value from `once` stays as it was"
 # The sources are read as early as possible, because the user may edit them while the script runs.
 LocalModules()
-after_each_cell(LocalModules)
+around_each_cell(LocalModules)
 
 
 def _name_of(function: object) -> str:

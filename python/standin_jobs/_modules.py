@@ -26,6 +26,8 @@ class ModuleSource(NamedTuple):
 
 #: Each module's spec, which a reload replaces, and its source unless it is installed.
 _known: dict[str, tuple[object, ModuleSource | None]] = {}
+#: The modification time of each module's file when IPython's autoreload has last loaded it.
+_autoreloaded: dict[str, float] = {}
 
 
 @functools.lru_cache(maxsize=256)
@@ -85,13 +87,21 @@ def _with_parents(name: str) -> Iterator[str]:
     return (".".join(parts[: length + 1]) for length in range(len(parts)))
 
 
+def _forget_autoreloaded() -> None:
+    """That extension can change a module without replacing its spec."""
+    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    magics = shell.magics_manager.registry.get("AutoreloadMagics") if shell else None
+    for name, loaded in list(magics._reloader.modules_mtimes.items()) if magics else ():
+        if _autoreloaded.get(name, loaded) != loaded:
+            _known.pop(name, None)
+        _autoreloaded[name] = loaded
+
+
 class LocalModules:
     """The sources for one stage."""
 
     def __init__(self) -> None:
-        # This extension of IPython can change a module without a reload.
-        if "IPython.extensions.autoreload" in sys.modules:
-            _known.clear()
+        _forget_autoreloaded()
         self.sources: dict[str, ModuleSource] = {}
         for name, module in list(sys.modules.items()):
             # `getattr` would load a lazy module.

@@ -86,9 +86,23 @@ def has_last_cell_failed() -> bool:
     return not getattr(_shell(), "last_execution_succeeded", True)
 
 
-def after_each_cell(then: Callable[[], object]) -> None:
-    if shell := _shell():
-        shell.events.register("post_run_cell", lambda _result: then())
+def around_each_cell(then: Callable[[], object]) -> None:
+    """Calls `then` after each cell, and before each cell once the extensions have prepared it."""
+    shell = _shell()
+    if shell is None:
+        return
+
+    def before(_info: object) -> None:
+        then()
+
+    def after(_result: object) -> None:
+        # The cell may have loaded an extension, whose callback must come first.
+        shell.events.unregister("pre_run_cell", before)
+        shell.events.register("pre_run_cell", before)
+        then()
+
+    shell.events.register("pre_run_cell", before)
+    shell.events.register("post_run_cell", after)
 
 
 def after_this_cell(then: Callable[[bool], None]) -> None:
