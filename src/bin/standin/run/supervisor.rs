@@ -347,8 +347,12 @@ impl JobSupervisor {
         if is_silent && self.end.is_none() && !std::mem::replace(&mut self.has_noted_silence, true) {
             let causes = match self.answered {
                 _ if !self.has_active_slot(now) => "this machine reaches no host, and the job may be running",
-                Some(_) => "the processes' own warnings state what they wait for",
-                None => "the program may not have called Job::start yet, or its UDP ports may be blocked",
+                Some(_) => {
+                    "this machine may be offline; if not, the processes' own warnings state what they wait for"
+                }
+                None => {
+                    "the processes may not have reached Job::start yet, or their UDP ports may be blocked"
+                }
             };
             let text = format!("the cluster does not answer, so the job's progress is unknown: {causes}");
             self.actions.push(RunAction::Notify(text));
@@ -397,7 +401,7 @@ impl JobSupervisor {
 
     fn exited(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
         let Some(process) = self.process(slot) else { return };
-        let (is_stable, had_outage) = (process.is_stable(exit, now), process.had_outage);
+        let (stability, had_outage) = (process.stability(exit, now), process.had_outage);
         let was_signalled = process.signalled.is_some();
         self.slots[slot].phase = SlotPhase::Done;
         self.slots[slot].last_exit = Some(exit.clone());
@@ -446,7 +450,7 @@ impl JobSupervisor {
                         "the stored job was started with other arguments or --env values, or Python bindings";
                     self.end = Some(RunEnd::Aborted(why.into()));
                 }
-                _ => self.crashed(slot, exit, is_stable, now),
+                _ => self.crashed(slot, exit, stability, now),
             },
         }
     }

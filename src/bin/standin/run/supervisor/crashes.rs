@@ -16,6 +16,15 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The run ends when every process has had the same error this often in a row.
 const MAX_SAME_ERRORS: u32 = 2;
 
+/// Whether a process has advanced the job before it crashed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stability {
+    Unstable,
+    /// It has run for long enough, but there was no report. It may have spent that time before it started its peer.
+    Presumed,
+    Observed,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct CrashHistory {
     consecutive: u32,
@@ -27,11 +36,12 @@ pub(super) struct CrashHistory {
 }
 
 impl CrashHistory {
-    fn add(&mut self, exit: &ProcessExit, is_stable: bool) {
+    fn add(&mut self, exit: &ProcessExit, stability: Stability) {
         let crash = Some((exit.clone(), std::mem::take(&mut self.last_line)));
-        self.consecutive = if is_stable { 1 } else { self.consecutive.saturating_add(1) };
-        self.repetitions =
-            if is_stable || crash != self.last { 1 } else { self.repetitions.saturating_add(1) };
+        let is_repetition = stability != Stability::Observed && crash == self.last;
+        self.consecutive =
+            if stability == Stability::Unstable { self.consecutive.saturating_add(1) } else { 1 };
+        self.repetitions = if is_repetition { self.repetitions.saturating_add(1) } else { 1 };
         self.last = crash;
     }
 
@@ -51,27 +61,31 @@ impl CrashHistory {
 }
 
 impl LiveProcess {
-    pub(super) fn is_stable(&self, exit: &ProcessExit, now: Duration) -> bool {
-        // The loss of a host says nothing about the program.
-        let was_futile = self.has_seen_work == Some(false) && *exit != ProcessExit::Vanished;
+    pub(super) fn stability(&self, exit: &ProcessExit, now: Duration) -> Stability {
         // A slow program that never starts its peer is not making progress, however long it runs.
-        now >= self.started + STABLE_AFTER
-            && !was_futile
-            && !matches!(exit, ProcessExit::Status { had_peer: false, .. })
+        if now < self.started + STABLE_AFTER || matches!(exit, ProcessExit::Status { had_peer: false, .. }) {
+            return Stability::Unstable;
+        }
+        match self.has_seen_work {
+            Some(true) => Stability::Observed,
+            // The loss of a host says nothing about the program.
+            Some(false) if *exit != ProcessExit::Vanished => Stability::Unstable,
+            _ => Stability::Presumed,
+        }
     }
 }
 
 impl JobSupervisor {
     /// The host knows less than the launcher, so the launcher stops a process that it would not have restarted.
     pub(super) fn restarted(&mut self, slot: usize, exit: &ProcessExit, now: Duration) {
-        let Some(is_stable) = self.process(slot).map(|process| process.is_stable(exit, now)) else { return };
+        let Some(stability) = self.process(slot).map(|process| process.stability(exit, now)) else { return };
         self.slots[slot].has_failed_after_finish |= exit.is_failure_after_finish();
         if self.end.as_ref().is_some_and(RunEnd::stops_processes) {
             return;
         } else if self.end.is_some() || self.only_watches {
             return self.notify(slot, &format!("{exit}; its host is restarting it"));
         }
-        self.crashed(slot, exit, is_stable, now);
+        self.crashed(slot, exit, stability, now);
         if self.end.is_none() && matches!(self.slots[slot].phase, SlotPhase::AbandonedAt(_)) {
             self.slots[slot].last_exit = Some(exit.clone());
             self.actions.push(RunAction::Terminate(slot));
@@ -80,8 +94,8 @@ impl JobSupervisor {
         }
     }
 
-    pub(super) fn crashed(&mut self, slot: usize, exit: &ProcessExit, is_stable: bool, now: Duration) {
-        self.slots[slot].crashes.add(exit, is_stable);
+    pub(super) fn crashed(&mut self, slot: usize, exit: &ProcessExit, stability: Stability, now: Duration) {
+        self.slots[slot].crashes.add(exit, stability);
         if self.only_watches {
             return self.await_other_command(slot, exit, now);
         } else if self.has_one_error_everywhere(slot, now) {
@@ -100,7 +114,8 @@ impl JobSupervisor {
         };
         let crashes = self.slots[slot].crashes.consecutive;
         // The launcher may be unable to reach the cluster, so it cannot rely on reports alone.
-        self.has_begun |= is_stable || (now >= STABLE_AFTER && crashes == 1 && limit == MAX_CRASHES);
+        self.has_begun |= stability != Stability::Unstable;
+        self.has_begun |= now >= STABLE_AFTER && crashes == 1 && limit == MAX_CRASHES;
         self.has_begun |= *exit == ProcessExit::Disagreed;
         if crashes < limit {
             let delay = BACKOFF.0.saturating_mul(2_u32.saturating_pow(crashes - 1)).min(longest_delay);

@@ -496,16 +496,21 @@ fn a_process_that_its_host_restarts_is_stopped_when_it_is_abandoned() {
 
 #[test]
 fn the_run_ends_when_every_process_has_had_the_same_error_twice() {
-    for (lines, millis, is_over) in [
-        ("a a a a", 1000, true),
-        ("a a a b", 1000, false),
-        ("a b a b", 1000, false),
-        ("a a a a", 60_000, false),
+    for (lines, millis, has_report, is_over) in [
+        ("a a a a", 1000, true, true),
+        ("a a a b", 1000, true, false),
+        ("a b a b", 1000, true, false),
+        ("a a a a", 60_000, true, false),
+        // The program loads its data for a minute, and fails before the first report.
+        ("a a a a", 60_000, false, true),
     ] {
         let mut run = Scenario::begun(2);
         for (at, line) in lines.split(' ').enumerate() {
             assert_eq!(run.supervisor.end, None);
             run.wait(millis);
+            if has_report {
+                run.send(RunEvent::JobObserved { is_working: true });
+            }
             run.send(RunEvent::LastError(at % 2, line.into()));
             run.send(RunEvent::Restarted(at % 2, ProcessExit::new(1, true, "returned")));
         }
