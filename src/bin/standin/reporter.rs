@@ -74,13 +74,21 @@ pub fn with_host_names(text: &str, hosts: &BTreeMap<String, String>) -> String {
     named
 }
 
-/// An error on one short line. That of a traceback is its last one.
+/// The lines after the last frame of a Python traceback.
+fn exception_lines<'a>(lines: &'a [&'a str]) -> &'a [&'a str] {
+    let frame = lines.iter().rposition(|line| line.starts_with("  File \""));
+    let start = frame.and_then(|frame| (frame..lines.len()).find(|at| !lines[*at].starts_with(' ')));
+    &lines[start.unwrap_or(lines.len() - 1)..]
+}
+
+/// An error on one short line. Of a traceback, only the exception is shown.
 pub fn short_cause(why: &str) -> String {
     // Python marks its line breaks, so an escape in its text is part of a quoted value.
     let separator = if why.contains(LINE_SEPARATOR) { LINE_SEPARATOR } else { "\\n" };
-    let lines = Vec::from_iter(why.split(separator).map(str::trim));
+    let lines = Vec::from_iter(why.split(separator));
     let is_traceback = why.starts_with("Traceback (most recent call last)");
-    let cause = Vec::from_iter(lines[if is_traceback { lines.len() - 1 } else { 0 }..].join(" | ").chars());
+    let lines = if is_traceback { exception_lines(&lines) } else { &lines };
+    let cause = Vec::from_iter(Vec::from_iter(lines.iter().map(|line| line.trim())).join(" | ").chars());
     match cause.len() {
         ..=CAUSE_CHARACTERS => String::from_iter(cause),
         length => {
@@ -406,6 +414,17 @@ mod tests {
         let waits = "the job has ended; waiting briefly (node=x, absent=node-1, seconds=3)";
         assert_eq!(show(waits), "standin: waiting up to 3 s, in case h7 returns for the result\n");
         assert_eq!(show(waits), "");
+    }
+
+    #[test]
+    fn a_traceback_is_shown_as_its_whole_exception() {
+        let cause = |lines: &[&str]| {
+            short_cause(&[&["Traceback (most recent call last):"], lines].concat().join(LINE_SEPARATOR))
+        };
+        let frame = r#"  File "a.py", line 1, in f"#;
+        let chained = [frame, "KeyError: 1", "", frame, "    fit(x)", "ValueError: NaN.", "  Impute it."];
+        assert_eq!(cause(&chained), "ValueError: NaN. | Impute it.");
+        assert_eq!(cause(&["[...]", "KeyError: 1"]), "KeyError: 1");
     }
 
     #[test]
