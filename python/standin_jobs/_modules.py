@@ -26,8 +26,8 @@ class ModuleSource(NamedTuple):
 
 #: Each module's spec, which a reload replaces, and its source unless it is installed.
 _known: dict[str, tuple[object, ModuleSource | None]] = {}
-#: The modification time of each module's file when IPython's autoreload has last loaded it.
-_autoreloaded: dict[str, float] = {}
+#: For each reloader, the modification time of each module's file when it has last loaded that.
+_autoreloaded: dict[object, dict[str, float]] = {}
 
 
 @functools.lru_cache(maxsize=256)
@@ -87,14 +87,21 @@ def _with_parents(name: str) -> Iterator[str]:
     return (".".join(parts[: length + 1]) for length in range(len(parts)))
 
 
+def _reloaders() -> list[Any]:
+    """Those of IPython's autoreload. After `%reload_ext`, the earlier ones still run."""
+    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    owners = (getattr(call, "__self__", None) for call in (shell.events.callbacks["pre_run_cell"] if shell else ()))
+    return [owner._reloader for owner in owners if owner is not None and type(owner).__name__ == "AutoreloadMagics"]
+
+
 def _forget_autoreloaded() -> None:
     """That extension can change a module without replacing its spec."""
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-    magics = shell.magics_manager.registry.get("AutoreloadMagics") if shell else None
-    for name, loaded in list(magics._reloader.modules_mtimes.items()) if magics else ():
-        if _autoreloaded.get(name, loaded) != loaded:
-            _known.pop(name, None)
-        _autoreloaded[name] = loaded
+    for reloader in _reloaders():
+        earlier, times = _autoreloaded.get(reloader, {}), dict(reloader.modules_mtimes)
+        for name, loaded in times.items():
+            if earlier.get(name, loaded) != loaded:
+                _known.pop(name, None)
+        _autoreloaded[reloader] = times
 
 
 class LocalModules:

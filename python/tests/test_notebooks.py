@@ -180,12 +180,12 @@ def test_tasks_get_a_module_as_the_kernel_has_imported_it(site: Site) -> None:
     assert kernel(site, "import helper", edit, block).out == "1111\n"
 
 
-@pytest.mark.parametrize(("mode", "after_edit"), [(2, 22), (0, 1)])
-def test_tasks_get_a_module_as_autoreload_has_loaded_it(site: Site, mode: int, after_edit: int) -> None:
+@pytest.mark.parametrize(("magic", "after_edit"), [("", 22), ("%autoreload 0", 1), ("%reload_ext autoreload", 22)])
+def test_tasks_get_a_module_as_autoreload_has_loaded_it(site: Site, magic: str, after_edit: int) -> None:
     (site.root / "helper.py").write_text("def value(_): return 1")
     edit = "open('helper.py', 'w').write('def value(_): return {0}'); os.utime('helper.py', (0, time.time() + {0}))"
     block = "\nwith standin.Job() as job: assert job.map(helper.value, [0]) == [helper.value(0)] == [{}]"
-    cells = ["%load_ext autoreload", f"%autoreload {mode}", "import helper", edit.format(22) + block.format(1)]
+    cells = ["%load_ext autoreload", "%autoreload 2", f"import helper\n{magic}", edit.format(22) + block.format(1)]
     assert kernel(site, *cells, edit.format(333) + block.format(after_edit)).out == "111111\n"
 
 
