@@ -1,7 +1,7 @@
 //! `standin map --hosts`.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use super::{Lab, disconnect};
 use crate::job_process::{Signal, wait_until};
@@ -463,4 +463,20 @@ fn soak_needs_sshd_a_large_file_arrives_whole_although_its_transfer_is_interrupt
     run.exits_with(0);
     assert!(fs::read(lab.desk.path("o/large")).unwrap() == fs::read(lab.desk.path("expected")).unwrap());
     lab.desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_map_that_continues_without_its_redirection_keeps_its_results() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = r#"[ "$1" != 2 ] || [ -e "$GATES/fixed" ] || exit 1; echo "$1""#;
+    let failed = lab.map("--each n=1..3 --attempts 1", &["--shell", script]).exits(70, &[]);
+    lab.desk.write("fixed", "");
+    let line = failed.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
+    let mut terminal = lab.desk.0.command("script");
+    terminal.args(["--quiet", "--return", "--command", line, "/dev/null"]).stdin(Stdio::null());
+    Launcher::start(&mut terminal).exits(0, &["add its `> FILE` or pipe"]);
+    let redirected = lab.desk.continue_after(&failed);
+    redirected.ends(0, &["(3 reused"]);
+    assert_eq!((redirected.stdout(), lab.desk.kept_jobs()), ("1\n2\n3\n".into(), vec![]));
 }

@@ -30,6 +30,7 @@ pub mod plan;
 mod print_mark;
 mod process;
 pub mod records;
+pub mod redirection;
 mod related;
 mod released;
 mod result;
