@@ -144,7 +144,7 @@ fn needs_sshd_both_transfers_continue_after_their_connections_have_died_silently
     imitate(&lab, "finished", "cp data out/copy");
     // The keepalives of ssh itself would take an hour.
     let run = lab.start(&["--send", "data", "--output", "out", "-o", "ServerAliveInterval=1200"]);
-    let output = run.exits(0, &["continuing the transfer at "]);
+    let output = run.exits(0, &["still sending files: ", "continuing the transfer at "]);
     assert_eq!(output.matches("the host has not answered for 10 s; trying again").count(), 2, "{output}");
     assert!(fs::read(lab.desk.path("out/copy")).unwrap() == data);
     assert!(total.load(Ordering::Relaxed) < BYTES * 5 / 2, "{total:?}");

@@ -27,23 +27,27 @@ fn finish_detached(lab: &Lab, options: &[&str], result: &str) {
     wait_for_exit(lab, 0);
 }
 
-/// Starts a resume with a new program. ssh runs `fault` after each login, whose number is `$login`. The first login is
-/// the survey, and the second announces the resume.
-fn resume_with_fault(lab: &Lab, options: &[&str], fault: &str) -> Launcher {
+/// ssh runs `fault` after each login, whose number is `$login`. The first login is the survey.
+fn start_with_fault(lab: &Lab, options: &[&str], fault: &str) -> Launcher {
     lab.desk.write("fault", &format!("echo >>logins\nlogin=$(wc -l <logins)\n{fault}\n"));
-    imitate(lab, "finished", "echo new result");
-    lab.start(
-        &[options, &["--resume", "-o", "PermitLocalCommand=yes", "-o", "LocalCommand=exec sh fault"]]
-            .concat(),
-    )
+    lab.start(&[options, &["-o", "PermitLocalCommand=yes", "-o", "LocalCommand=exec sh fault"]].concat())
 }
 
-/// Pauses a resume in this login, until the file `continue` exists.
+/// Starts a resume with a new program. Its second login announces it.
+fn resume_with_fault(lab: &Lab, options: &[&str], fault: &str) -> Launcher {
+    imitate(lab, "finished", "echo new result");
+    start_with_fault(lab, &[options, &["--resume"]].concat(), fault)
+}
+
+/// Pauses the command that `start` starts with a fault in this login, until the file `continue` exists.
+fn until_login(lab: &Lab, login: usize, start: impl FnOnce(&str) -> Launcher) -> Launcher {
+    let command = start(&format!("if [ $login = {login} ]; then : >paused; {}; fi", wait_script("continue")));
+    wait_until("the command has reached that login", || lab.desk.path("paused").exists());
+    command
+}
+
 fn resume_until_login(lab: &Lab, login: usize, fault: &str) -> Launcher {
-    let pause = format!("if [ $login = {login} ]; then : >paused; {}; fi", wait_script("continue"));
-    let resume = resume_with_fault(lab, &[], &format!("{fault}\n{pause}"));
-    wait_until("the resume has reached that login", || lab.desk.path("paused").exists());
-    resume
+    until_login(lab, login, |pause| resume_with_fault(lab, &[], &format!("{fault}\n{pause}")))
 }
 
 /// A fault that makes the call of this login fail, unless the process has run. The lock file becomes a directory.
@@ -80,6 +84,18 @@ fn needs_sshd_a_resume_does_not_report_the_result_of_a_job_that_is_deleted_meanw
 #[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_whose_announcement_fails_does_not_report_a_deleted_job() {
     assert_refused_after_deletion_by_launcher(3, Some(2));
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_stop_advises_no_resume_of_a_job_that_is_deleted_meanwhile() {
+    let lab = single_host();
+    let attached = start_gated(&lab, &[], "result");
+    let stop = until_login(&lab, 2, |pause| start_with_fault(&lab, &["--stop"], pause));
+    lab.desk.write("go", "");
+    attached.exits_with(0);
+    lab.desk.write("continue", "");
+    assert!(!stop.exits(0, &["another command has just removed the job"]).contains("--resume"));
 }
 
 #[test]

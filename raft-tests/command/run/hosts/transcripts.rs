@@ -18,7 +18,9 @@ fn transcript(run: &Launcher, status: i32) -> String {
     let line = |line: &str| match line {
         _ if line.starts_with("  ") && line.contains(" --hosts ") => "  COMMAND\n".into(),
         _ if line.starts_with("standin: map: ") && line.contains(" done") => String::new(),
-        _ if line.contains("is much slower") || line.contains("does not respond") => String::new(),
+        _ if ["is much slower", "does not respond", "still sending"].iter().any(|it| line.contains(it)) => {
+            String::new()
+        }
         _ => Vec::from_iter(line.split(' ').map(word)).join(" ") + "\n",
     };
     run.ends(status, &[]).trim_start().lines().map(line).collect()

@@ -2,6 +2,7 @@
 //!
 //! - This file reaches the hosts, and stops or deletes a job.
 //! - `session` begins a run, `launcher` follows each host, `install` prepares a host, and `finish` ends the run.
+//! - `upload` sends a file to a host.
 //! - `attach`, `roll` and `rescue` implement the options with those names.
 //! - `local_entry` is this machine's record of a job. `records` and `disks` concern the job's output.
 //!
@@ -17,19 +18,19 @@ mod records;
 mod rescue;
 mod roll;
 mod session;
+mod upload;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::SeekFrom;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::io::{AsyncSeekExt, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::local_entry::LocalEntry;
+pub use self::upload::Upload;
 use super::console::Console;
 use super::hosts::HostEntry;
 use super::manifest::short_id;
@@ -70,13 +71,6 @@ pub struct Attachment {
     pub setups: BTreeSet<usize>,
 }
 
-/// A file that a script reads after its reply `send`.
-pub struct Upload<'a> {
-    pub path: &'a Path,
-    /// Completes "sending 2 MB of". Without it, only an interrupted transfer is reported.
-    pub what: Option<&'a str>,
-}
-
 type Surveys = Vec<Result<HostSurvey, SshError>>;
 
 impl Fleet {
@@ -110,19 +104,10 @@ impl Fleet {
         while let Some(reply) = session.next_reply().await? {
             match (reply.split_once(' ').unwrap_or((&reply, "")), &upload) {
                 (("notice", text), _) => self.notify(slot, text),
-                (("send", offset), Some(Upload { path, what })) => {
-                    let unreadable = |e| SshError::Failed(format!("cannot read {}: {e}", path.display()));
-                    let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;
-                    let bytes = size(file.metadata().await.map_err(unreadable)?.len());
-                    match file.seek(SeekFrom::Start(offset.parse().unwrap_or(0))).await.map_err(unreadable)? {
-                        0 => drop(
-                            what.inspect(|what| self.notify(slot, &format!("sending {bytes} of {what}"))),
-                        ),
-                        sent => self
-                            .notify(slot, &format!("continuing the transfer at {} of {bytes}", size(sent))),
-                    }
-                    session.send(BufReader::with_capacity(READ_BYTES, file)).await?;
-                    session.close_input();
+                (("send", offset), Some(upload)) => {
+                    upload
+                        .send(&mut session, offset.parse().unwrap_or(0), |text| self.notify(slot, &text))
+                        .await?;
                 }
                 (("busy", _), _) => {}
                 _ => replies.extend((replies.len() < MAX_REPLIES).then_some(reply)),
@@ -238,7 +223,9 @@ impl Fleet {
             }
             let script = match (deletes, &raised) {
                 (true, _) => HostScript::of(["discard", raised.as_deref().unwrap_or_default()]),
-                (false, Some(mark)) => HostScript::of(["stop", "TERM"]).call(["raise", mark]),
+                (false, Some(mark)) => {
+                    HostScript::of(["stop", "TERM"]).call(["raise", mark]).call(["inspect"])
+                }
                 (false, None) => HostScript::of(["stop", "TERM"]),
             };
             let bound = HostMark { phase: HostMark::DISCARDED.phase, ..*mark };
@@ -248,6 +235,10 @@ impl Fleet {
             }
             for (slot, result) in slots.iter().zip(results) {
                 match (result, &surveys[*slot]) {
+                    // A launcher may have finished and deleted the job since the survey.
+                    (Ok(replies), _) if *is_whole && !deletes => {
+                        surveys[*slot] = Ok(self.survey_from(*slot, &replies))
+                    }
                     (Ok(replies), Ok(survey)) => self.report_deletion(*slot, survey, &replies),
                     (result, _) => surveys[*slot] = result.map(|_| HostSurvey::default()),
                 }
@@ -282,6 +273,11 @@ impl Fleet {
             Some(ending) => partial_end_notice(ending, discards),
             None if discards => "the hosts no longer hold a job with this name".into(),
             None if endings.is_empty() => "the hosts hold no job with this name".into(),
+            None if surveys.iter().flatten().all(|host| host.job.is_none()) => {
+                "nothing was stopped, because another command has just removed the job, as a launcher does when its \
+                 job finishes"
+                    .into()
+            }
             None => {
                 "the job is stopped; to continue it, run its command with --resume; to delete its data, use \
                      --stop --discard"

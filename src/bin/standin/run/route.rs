@@ -94,7 +94,14 @@ impl ClusterRoute {
                 ports.push(socket.local_addr().ok()?);
                 relays.spawn_local(relay(socket, ssh.clone(), id.clone(), host.clone()));
             }
-            let client = Client::connect(identity.clone(), &ports).await.ok()?;
+            let client = match Client::connect(identity.clone(), &ports).await {
+                // The wait for that connection has used most of the client's time.
+                Err(_) if ssh.has_bypassed_shared_connection() => {
+                    Client::connect(identity.clone(), &ports).await
+                }
+                connected => connected,
+            }
+            .ok()?;
             Some(ClusterConnection { client, _relays: relays })
         };
         let (mut direct, mut relayed) = (std::pin::pin!(direct), std::pin::pin!(relayed));

@@ -231,6 +231,10 @@ impl SshClient {
         session.inspect_err(|_| _ = self.unshared.borrow_mut().remove(&host.label()))
     }
 
+    pub fn has_bypassed_shared_connection(&self) -> bool {
+        !self.unshared.borrow().is_empty()
+    }
+
     /// Asks the local processes of `ControlMaster`, for the host and for its jump hosts.
     async fn has_shared_connection(&self, host: &HostEntry) -> bool {
         let config = self

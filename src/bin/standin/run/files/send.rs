@@ -61,9 +61,13 @@ impl PackedFiles {
         &self.archive_digest
     }
 
+    pub fn has_setup(&self) -> bool {
+        !self.arguments.setup_bytes().is_empty()
+    }
+
     /// The digest of what the program can read, unless the working directory is empty.
     pub fn inputs(&self) -> Option<&str> {
-        let is_empty = self.digests.sent.is_none() && self.arguments.setup_bytes().is_empty();
+        let is_empty = self.digests.sent.is_none() && !self.has_setup();
         (!is_empty).then_some(&self.digests.directory)
     }
 
@@ -229,11 +233,9 @@ impl Fleet {
             files.archive_digest.as_bytes(),
             fs::metadata(&files.archive).map_err(unreadable)?.len().to_string().as_bytes(),
         ]);
-        let upload = Upload { path: &files.archive, what: files.digests.sent.as_ref().map(|_| "files") };
-        self.attachment
-            .borrow_mut()
-            .setups
-            .extend((!files.arguments.setup_bytes().is_empty()).then_some(slot));
+        let upload =
+            Upload { path: &files.archive, what: "files", is_announced: files.digests.sent.is_some() };
+        self.attachment.borrow_mut().setups.extend(files.has_setup().then_some(slot));
         self.perform(slot, &manifest.id, script.isolated(), Some(upload)).await?;
         self.attachment.borrow_mut().setups.remove(&slot);
         Ok(())

@@ -65,7 +65,7 @@ impl HostLauncher {
             }
             self.send_files(slot, source, self.followed.started()).await?;
             let receive = HostScript::of(source.program.receive_call()?);
-            let upload = Upload { path: &source.program.path, what: None };
+            let upload = Upload::of_program(&source.program.path);
             self.fleet.perform(slot, &self.followed.id, receive, Some(upload)).await.map(drop)
         };
         let mut pending = self.reachable();
@@ -186,7 +186,7 @@ impl HostLauncher {
     ) -> Result<Vec<String>, SshError> {
         let receive =
             if uploads { HostScript::of(source.program.receive_call()?) } else { HostScript::empty() };
-        let upload = Upload { path: &source.program.path, what: None };
+        let upload = Upload::of_program(&source.program.path);
         self.fleet.perform(slot, &self.followed.id, receive.then(script), Some(upload)).await
     }
 

@@ -155,7 +155,7 @@ impl HostLauncher {
             let unreadable = |e| SshError::Failed(format!("cannot read {}: {e}", archive.display()));
             let (digest, bytes) =
                 (file_digest(archive).map_err(unreadable)?, fs::metadata(archive).map_err(unreadable)?.len());
-            let upload = Upload { path: archive, what: Some("rescued state") };
+            let upload = Upload { path: archive, what: "rescued state", is_announced: true };
             let receive = HostScript::of(["receive", &digest, &bytes.to_string()]);
             self.fleet.perform(slot, &self.followed.id, receive, Some(upload)).await?;
             survey = self.install(slot, source, &survey, HostScript::of(["unpack_rescue", &digest])).await?;

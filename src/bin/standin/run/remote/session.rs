@@ -322,6 +322,11 @@ impl HostLauncher {
         let mut held = surveys.iter().flatten().filter_map(|host| host.manifest_of(&self.followed.id));
         match self.start {
             RunStart::NewJob => {
+                if source.program.files.as_ref().is_some_and(|files| files.has_setup()) {
+                    console.notify(
+                        "this command starts the processes after the setup, so stay connected until then",
+                    );
+                }
                 let installed = self.install_new_job(source).await;
                 if installed.is_err() {
                     self.delete().await;
