@@ -14,6 +14,8 @@ const STEADY_TIMEOUTS: u32 = 5;
 const RETURN_TIMEOUTS: u32 = 4;
 /// The next step of an election is a sync on another disk, which may first have to finish an earlier one.
 const SYNCS_AWAITED: u32 = 3;
+/// The shortest timeout, divided by this, exceeds the usual difference between two round trips.
+const LATER_PROMISE_DIVISOR: u32 = 16;
 
 /// The timeouts before any doubling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +35,14 @@ enum VoteSync {
     Done(Duration),
 }
 
+/// The election of the current term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Election {
+    Began(Mono),
+    /// This voter has won it after this time.
+    Won(Duration),
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectionTimer {
     timeouts: ElectionTimeouts,
@@ -50,9 +60,10 @@ pub struct ElectionTimer {
     /// When a leader was last heard or a vote was last stored.
     contact_at: Mono,
     sync: VoteSync,
+    election: Election,
     /// The wait for this voter's own campaign counts from here at the earliest.
     postponed_at: Mono,
-    /// Whether another voter's campaign has postponed this one's in this term.
+    /// Whether another voter's campaign has postponed this one's, in this term and since a leader was heard.
     has_yielded: bool,
     /// Whether a stall has postponed it since a leader was heard.
     has_excused_stall: bool,
@@ -76,6 +87,7 @@ impl ElectionTimer {
             steady_since: None,
             contact_at: now,
             sync: VoteSync::Idle,
+            election: Election::Began(now),
             postponed_at: now,
             has_yielded: false,
             has_excused_stall: false,
@@ -100,6 +112,9 @@ impl ElectionTimer {
     }
 
     fn enter(&mut self, term: u64, now: Mono) {
+        if self.term < Some(term) {
+            self.election = Election::Began(now);
+        }
         let Some(ended) = self.term.replace(term).filter(|ended| *ended < term) else { return };
         self.has_yielded = false;
         self.unanswered = Duration::ZERO;
@@ -124,6 +139,7 @@ impl ElectionTimer {
         self.led_term = Some(term);
         self.contact_at = now;
         self.has_excused_stall = false;
+        self.has_yielded = false;
         if self.sync != VoteSync::Running {
             self.sync = VoteSync::Idle;
         }
@@ -155,10 +171,15 @@ impl ElectionTimer {
 
     /// This voter has promised another one its vote. Two campaigns would split the votes, but a voter that cannot win
     /// must not delay this one repeatedly.
-    pub fn yield_to_other(&mut self, now: Mono) {
-        if !std::mem::replace(&mut self.has_yielded, true) {
-            self.postponed_at = now;
+    ///
+    /// Returns how long the promise is held back. An earlier candidate may still be storing its vote, which only its
+    /// own answer reveals, so that answer must arrive first.
+    pub fn yield_to_other(&mut self, now: Mono) -> Duration {
+        if std::mem::replace(&mut self.has_yielded, true) {
+            return self.timeouts.shortest / LATER_PROMISE_DIVISOR;
         }
+        self.postponed_at = now;
+        Duration::ZERO
     }
 
     fn least_wait(&self) -> Duration {
@@ -207,17 +228,32 @@ impl ElectionTimer {
         self.scaled(self.timeouts.after_leader)
     }
 
+    /// How long this leader's election has taken. A pause of its process must not make that arbitrarily long.
+    fn election_time(&mut self, now: Mono) -> Duration {
+        let took = match self.election {
+            Election::Began(at) => now.since(at).min(self.timeouts.longest * (1 << MAX_DOUBLINGS)),
+            Election::Won(took) => took,
+        };
+        self.election = Election::Won(took);
+        took
+    }
+
     /// Whether a leader sends heartbeats, after this much more time without an answer of a quorum. It then alternates
     /// between pauses and attempts, so that followers which it cannot hear elect another leader.
-    pub fn sends_heartbeats(&mut self, term: u64, unanswered: Option<Duration>) -> bool {
+    pub fn sends_heartbeats(&mut self, term: u64, unanswered: Option<Duration>, now: Mono) -> bool {
         match unanswered {
             None => (self.answered_term, self.unanswered) = (term, Duration::ZERO),
             Some(passed) if self.sync != VoteSync::Running => self.unanswered += passed,
             Some(_) => {}
         }
         let phase = self.scaled(self.timeouts.longest) * RETURN_TIMEOUTS;
-        let limit = if self.answered_term == term { self.answer_lifetime() } else { phase };
-        let overdue = self.unanswered.checked_sub(limit + self.sync_allowance());
+        let limit = if self.answered_term == term {
+            self.answer_lifetime() + self.sync_allowance()
+        } else {
+            // The first answers need the same disks as the votes, which may be slower than this one.
+            phase + self.sync_allowance().max(self.election_time(now) * SYNCS_AWAITED)
+        };
+        let overdue = self.unanswered.checked_sub(limit);
         overdue.is_none_or(|overdue| overdue.as_nanos() / phase.as_nanos().max(1) % 2 == 1)
     }
 }
@@ -297,20 +333,34 @@ mod tests {
     #[test]
     fn another_campaign_postpones_this_one_once_in_a_term() {
         let mut timer = follower();
-        timer.yield_to_other(at(410));
+        assert_eq!(timer.yield_to_other(at(410)), ms(0));
         let deadline = timer.deadline(at(410));
-        timer.yield_to_other(at(800));
+        assert_eq!(timer.yield_to_other(at(800)), ms(300) / 16);
         assert!(deadline >= at(810) && timer.deadline(at(800)) == deadline);
         assert!(!timer.refuses_campaigns(at(800)));
+        timer.hear_leader(1, 1, at(900));
+        assert!(timer.yield_to_other(at(1400)).is_zero() && timer.deadline(at(1400)) >= at(1800));
     }
 
     #[test]
     fn a_leader_that_no_quorum_answers_alternates_between_pauses_and_attempts() {
         let mut timer = follower();
-        assert!(timer.sends_heartbeats(1, None));
-        let sends = [300, 100, 2300, 100, 2400].map(|passed| timer.sends_heartbeats(1, Some(ms(passed))));
+        assert!(timer.sends_heartbeats(1, None, at(0)));
+        let sends =
+            [300, 100, 2300, 100, 2400].map(|passed| timer.sends_heartbeats(1, Some(ms(passed)), at(0)));
         assert_eq!(sends, [true, false, false, true, false]);
-        assert!(timer.sends_heartbeats(1, None));
+        assert!(timer.sends_heartbeats(1, None, at(0)));
+    }
+
+    #[test]
+    fn a_new_leader_gives_slow_voters_the_time_that_their_votes_have_taken() {
+        for (election, patience) in [(1, 2500), (2000, 8400), (600_000, 31_200)] {
+            let mut timer = follower();
+            timer.begin_vote(2, at(0));
+            timer.end_vote(ms(1), at(1));
+            let pauses = |time: &u64| !timer.sends_heartbeats(2, Some(ms(100)), at(election + time - 100));
+            assert_eq!((100..60_000).step_by(100).find(pauses), Some(patience));
+        }
     }
 
     #[test]

@@ -116,9 +116,7 @@ impl Consensus {
                 if leads && is_answered {
                     it.hear_leader(term, term_of(committed), now);
                 }
-                switches.heartbeat(
-                    !leads || it.sends_heartbeats(term, if is_answered { None } else { Some(slept) }),
-                );
+                switches.heartbeat(!leads || it.sends_heartbeats(term, (!is_answered).then_some(slept), now));
                 let is_due = !leads && !is_sole && it.take_campaign(now);
                 (is_due, if leads || is_sole { timer.heartbeat } else { it.next_check(now) })
             });

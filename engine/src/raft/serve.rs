@@ -60,7 +60,10 @@ impl Consensus {
         }
         let response = self.raft().pre_vote(request.into_request(own)).await.map_err(refused)?;
         if response.vote_granted {
-            self.timer().with(ElectionTimer::yield_to_other);
+            let delay = self.timer().with(ElectionTimer::yield_to_other);
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
         }
         Ok(response)
     }
