@@ -7,9 +7,10 @@ use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 
 use crate::common::fail;
 
+#[expect(deprecated, reason = "the library uses ring")]
 pub fn provider() -> Arc<CryptoProvider> {
-    #[expect(deprecated, reason = "the library uses ring")]
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    Arc::new(CryptoProvider { kx_groups: vec![kx_group::X25519], ..default_provider() })
 }
 
 pub fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {

@@ -25,7 +25,10 @@ use crate::transport::wire::ALPN;
 /// here: the other one takes minutes to build.
 #[allow(deprecated)]
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // The default starts with P-384, which makes a handshake several times as expensive.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
 }
 
 pub(super) fn unusable(e: impl std::fmt::Display) -> TransportError {

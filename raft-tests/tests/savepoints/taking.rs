@@ -29,7 +29,8 @@ fn savepoints_are_taken_periodically_and_the_newest_three_are_kept() {
         site.configure(|template| template.every = Duration::from_secs(2));
         site.start(0..3).await;
         site.formed(0..3).await;
-        let first = site.savepoints().await.pop().unwrap();
+        sleep(Duration::from_secs(2)).await;
+        let first = site.savepoints().await.pop().expect("a savepoint is taken within one period");
         sleep(Duration::from_secs(11)).await;
         let name = site.peer(0).savepoint(PATIENCE).await.unwrap();
         sleep(Duration::from_millis(500)).await;

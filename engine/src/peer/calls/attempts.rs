@@ -147,7 +147,7 @@ impl Calls {
                 Reason::Full => heartbeat / 20,
                 // No log entry announces that a new host has restored the actor, and the entry that moved the actor
                 // may have been applied during the attempt. The interval grows, so that slow restores are not flooded.
-                Reason::NotHere => {
+                Reason::NotHere | Reason::HostGone => {
                     let held = MAX_HELD_CALLS.saturating_sub(self.held.available_permits());
                     (waited / 3).max(heartbeat / 20).max(RETRY_SPACING.mul_f64(held as f64))
                 }
