@@ -87,9 +87,13 @@ def _with_parents(name: str) -> Iterator[str]:
     return (".".join(parts[: length + 1]) for length in range(len(parts)))
 
 
+def ipython_shell() -> Any:
+    return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+
+
 def _reloaders() -> list[Any]:
     """Those of IPython's autoreload. After `%reload_ext`, the earlier ones still run."""
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    shell = ipython_shell()
     owners = (getattr(call, "__self__", None) for call in (shell.events.callbacks["pre_run_cell"] if shell else ()))
     return [owner._reloader for owner in owners if owner is not None and type(owner).__name__ == "AutoreloadMagics"]
 

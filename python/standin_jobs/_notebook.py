@@ -9,19 +9,16 @@ from typing import Any
 
 from . import _process
 from ._errors import JobError
+from ._modules import ipython_shell
 
 RESUME_VARIABLE = "STANDIN_RESUME"
 RESUME_FROM_VARIABLE = "STANDIN_RESUME_FROM"
 REDO_VARIABLE = "STANDIN_REDO"
 
 
-def _shell() -> Any:
-    return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-
-
 def _execution() -> Any:
     """An object that stays the same while a cell runs."""
-    if shell := _shell():
+    if shell := ipython_shell():
         return shell.displayhook.exec_result
     frames = (frame for frame, _ in traceback.walk_stack(None) if frame.f_locals is vars(sys.modules["__main__"]))
     return next(frames, None)
@@ -83,12 +80,12 @@ def reuse_request() -> ReuseRequest | None:
 
 
 def has_last_cell_failed() -> bool:
-    return not getattr(_shell(), "last_execution_succeeded", True)
+    return not getattr(ipython_shell(), "last_execution_succeeded", True)
 
 
 def around_each_cell(then: Callable[[], object]) -> None:
     """Calls `then` after each cell, and before each cell once the extensions have prepared it."""
-    shell = _shell()
+    shell = ipython_shell()
     if shell is None:
         return
 
@@ -107,7 +104,7 @@ def around_each_cell(then: Callable[[], object]) -> None:
 
 def after_this_cell(then: Callable[[bool], None]) -> None:
     """Passes whether the cell has succeeded. Without IPython, that happens immediately."""
-    shell = _shell()
+    shell = ipython_shell()
     if shell is None:
         then(True)
         return

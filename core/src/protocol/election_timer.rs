@@ -15,7 +15,7 @@ const RETURN_TIMEOUTS: u32 = 4;
 /// The next step of an election is a sync on another disk, which may first have to finish an earlier one.
 const SYNCS_AWAITED: u32 = 3;
 /// The shortest timeout, divided by this, exceeds the usual difference between two round trips.
-const LATER_PROMISE_DIVISOR: u32 = 16;
+const LATER_GRANT_DIVISOR: u32 = 16;
 
 /// The timeouts before any doubling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,11 +172,11 @@ impl ElectionTimer {
     /// This voter has promised another one its vote. Two campaigns would split the votes, but a voter that cannot win
     /// must not delay this one repeatedly.
     ///
-    /// Returns how long the promise is held back. An earlier candidate may still be storing its vote, which only its
-    /// own answer reveals, so that answer must arrive first.
+    /// Returns how long to delay the pre-vote's grant. An earlier candidate may still be storing its vote, which only
+    /// its own answer reveals, so that answer must arrive first.
     pub fn yield_to_other(&mut self, now: Mono) -> Duration {
         if std::mem::replace(&mut self.has_yielded, true) {
-            return self.timeouts.shortest / LATER_PROMISE_DIVISOR;
+            return self.timeouts.shortest / LATER_GRANT_DIVISOR;
         }
         self.postponed_at = now;
         Duration::ZERO
@@ -354,12 +354,12 @@ mod tests {
 
     #[test]
     fn a_new_leader_gives_slow_voters_the_time_that_their_votes_have_taken() {
-        for (election, patience) in [(1, 2500), (2000, 8400), (600_000, 31_200)] {
+        for (election, timeout) in [(1, 2500), (2000, 8400), (600_000, 31_200)] {
             let mut timer = follower();
             timer.begin_vote(2, at(0));
             timer.end_vote(ms(1), at(1));
             let pauses = |time: &u64| !timer.sends_heartbeats(2, Some(ms(100)), at(election + time - 100));
-            assert_eq!((100..60_000).step_by(100).find(pauses), Some(patience));
+            assert_eq!((100..60_000).step_by(100).find(pauses), Some(timeout));
         }
     }
 

@@ -209,7 +209,7 @@ impl Delivery {
 
     /// Whether the output has gone to a terminal in place of an earlier run's file or pipe.
     pub fn take_omitted_redirection(&self, job_dir: &Path) -> bool {
-        self.has_printed && super::redirection::take_omission(job_dir)
+        self.has_printed && super::redirection::take_if_omitted(job_dir)
     }
 
     pub fn received(&self) -> &TaskBitmap {

@@ -31,7 +31,8 @@ pub fn record(job_dir: &Path) {
     }
 }
 
-/// Whether this run prints to a terminal what an earlier one has redirected. The next such run is deliberate.
-pub fn take_omission(job_dir: &Path) -> bool {
+/// Whether this run prints to a terminal what an earlier one has redirected. It then forgets the redirection, because
+/// the next such run is deliberate.
+pub fn take_if_omitted(job_dir: &Path) -> bool {
     io::stdout().is_terminal() && fs::remove_file(marker(job_dir)).is_ok()
 }
