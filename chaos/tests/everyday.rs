@@ -286,7 +286,7 @@ fn a_slow_machine_costs_only_its_slowness() {
 /// distant (92).
 #[test]
 fn seeds_that_have_found_waste_around_a_leader_pass() {
-    for seed in [23, 31, 58, 77, 91, 92, 247] {
+    for seed in [23, 31, 58, 77, 91, 92, 241, 247] {
         let run = unlimited(&["slow", "--seeds", &format!("{seed}..{}", seed + 1)]);
         assert!(run.status.success(), "{seed}: {}", text(&run));
     }
