@@ -100,8 +100,8 @@ test-long-soak: ## runs the soak tests of the library and the Python package, an
 test-long-campaigns: ## runs the simulations of chaos with more seeds and injected bugs
 	@STANDIN_REAL=1 scripts/dev scripts/test campaigns chaos::everyday
 
-test-long-repetitions: ## repeats the longest simulated cluster tests with more orders of events
-	@STANDIN_REAL=1 scripts/dev scripts/test repetitions raft-tests::
+test-long-repetitions: ## runs the simulated cluster tests, and repeats their random cases more often
+	@STANDIN_THOROUGH=1 scripts/dev scripts/test repetitions raft-tests::
 
 test-long-command: setup ## runs the slow tests of the command: on ssh hosts, and under systemd, Slurm and Kubernetes
 	@scripts/dev scripts/test long standin::evening

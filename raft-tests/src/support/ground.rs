@@ -28,7 +28,7 @@ pub fn is_simulated() -> bool {
     SEED.try_with(|_| ()).is_ok()
 }
 
-/// Whether `make test-real` runs the tests: clusters that may be real are, and what is repeated has the time for it.
+/// Whether `make test-real` runs the tests: clusters that may be real then are.
 ///
 /// A test that never asks does the same under both commands. `scripts/test` learns from the directory in
 /// `STANDIN_TEST_RECORD` which tests have asked, so that CI runs only those twice.
@@ -50,10 +50,9 @@ pub fn seed_from_name(test: &str) -> u64 {
     seed
 }
 
-/// How often to repeat what differs each time and is the same in both commands: a few times in `make test`, and more
-/// often in `make test-real` or `make test-long-repetitions`.
+/// How often to repeat what differs each time: a few times, or more often in `make test-long-repetitions`.
 pub fn repeated(everyday: u64, thorough: u64) -> u64 {
-    if is_real() { thorough } else { everyday }
+    if std::env::var_os("STANDIN_THOROUGH").is_some() { thorough } else { everyday }
 }
 
 /// Runs a test, whose clusters are from [`start`].
