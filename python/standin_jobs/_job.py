@@ -178,11 +178,11 @@ class Job:
     deleted.
 
     In a notebook, a stage continues the kept work of its name and inputs in the same directory. The work of a complete
-    stage or of other code must be from the same cell. When the cell that finishes the job succeeds, the results that
-    the job has used are deleted, and any others are kept for a week. A job that is still open ends when another one
-    starts with one of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or after a
-    failure of its last stage's cell or the kernel's last one, respectively. `STANDIN_RESUME`, `STANDIN_RESUME_FROM` and
-    `STANDIN_REDO` apply to the next cell that starts a stage.
+    stage or of other code must be from the same cell. When the cell that finishes the job succeeds, the job is
+    deleted, or kept for a week if it has unused results. A job that is still open ends when another one starts with one
+    of its stages, or when the kernel exits. It is then kept if a stage is incomplete, or after a failure of its last
+    stage's cell or the kernel's last one, respectively. `STANDIN_RESUME`, `STANDIN_RESUME_FROM` and `STANDIN_REDO`
+    apply to the next cell that starts a stage.
 
     A result belongs to its stage's name, its input, and every value that the function reaches. `ignore` names the
     variables that affect no result of any stage. `initializer` and `initargs` apply to each stage that has none of its

@@ -67,7 +67,8 @@ fn end_normally(mut workers: Vec<PythonWorker>) {
     workers.iter().for_each(|worker| drop(worker.socket.shutdown(Shutdown::Write)));
     while !workers.is_empty() && started.elapsed() < EXIT_TIME {
         if started.elapsed() >= SILENT_EXIT_TIME {
-            let text = "a Python worker is slow to exit, perhaps because of a thread or the load, and is killed after";
+            let text = "a Python worker is slow to exit, perhaps because of a thread or the load; it will be killed \
+                        if it takes over";
             notice.call_once(|| drop(writeln!(io::stderr(), "standin: {text} {EXIT_TIME:?}")));
         }
         std::thread::park_timeout(POLL / 25);
