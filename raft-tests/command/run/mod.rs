@@ -4,6 +4,7 @@ mod chaos;
 mod hosts;
 mod local;
 mod map;
+mod redirection;
 mod wrappers;
 
 use standin::job::{Job, JobError, Settings, TaskError};

@@ -1,7 +1,7 @@
 //! `standin map --hosts`.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use super::{Lab, disconnect};
 use crate::job_process::{Signal, wait_until};
@@ -472,11 +472,6 @@ fn needs_sshd_a_map_that_continues_without_its_redirection_keeps_its_results() {
     let script = r#"[ "$1" != 2 ] || [ -e "$GATES/fixed" ] || exit 1; echo "$1""#;
     let failed = lab.map("--each n=1..3 --attempts 1", &["--shell", script]).exits(70, &[]);
     lab.desk.write("fixed", "");
-    let line = failed.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
-    let mut terminal = lab.desk.0.command("script");
-    terminal.args(["--quiet", "--return", "--command", line, "/dev/null"]).stdin(Stdio::null());
-    Launcher::start(&mut terminal).exits(0, &["add its `> FILE` or pipe"]);
-    let redirected = lab.desk.continue_after(&failed);
-    redirected.ends(0, &["(3 reused"]);
-    assert_eq!((redirected.stdout(), lab.desk.kept_jobs()), ("1\n2\n3\n".into(), vec![]));
+    assert_eq!(lab.desk.continue_into_pipe(&failed), "1\n2\n3\n");
+    assert!(lab.desk.kept_jobs().is_empty());
 }

@@ -120,7 +120,6 @@ pub struct Delivery {
     has_received_file: bool,
     /// Receives the standard output of the tasks in place of the console.
     stdout_file: Option<File>,
-    has_printed: bool,
     print_mark: Option<PrintMark>,
     duplicates: u64,
     /// The standard error of delivered tasks that has yet to be printed.
@@ -162,7 +161,6 @@ impl Delivery {
             originals_deleted_at: Instant::now(),
             has_received_file: false,
             stdout_file: None,
-            has_printed: false,
             print_mark: None,
             duplicates: 0,
             errors: String::new(),
@@ -193,7 +191,6 @@ impl Delivery {
     /// Lets a later run with other inputs find the job in this directory.
     pub fn record_command(&self, job_dir: &Path, is_new: bool) {
         super::related::record(&self.plan, job_dir, is_new);
-        super::redirection::record(job_dir);
     }
 
     /// For a failure that may belong to an earlier run with this list.
@@ -205,11 +202,6 @@ impl Delivery {
 
     pub fn record_success(&self, job_dir: &Path) {
         super::related::record_success(&self.plan, job_dir);
-    }
-
-    /// Whether the output has gone to a terminal in place of an earlier run's file or pipe.
-    pub fn take_omitted_redirection(&self, job_dir: &Path) -> bool {
-        self.has_printed && super::redirection::take_if_omitted(job_dir)
     }
 
     pub fn received(&self) -> &TaskBitmap {
@@ -421,9 +413,7 @@ impl Delivery {
             } else {
                 self.print_mark.as_mut().map_or(Ok(()), PrintMark::set)?;
                 let permit = self.console.reserve_output().await?;
-                let bytes = self.spool.take_first().map_err(unreadable)?;
-                self.has_printed |= !bytes.is_empty();
-                permit.write(bytes);
+                permit.write(self.spool.take_first().map_err(unreadable)?);
             }
         }
         Ok(())

@@ -239,6 +239,9 @@ pub fn run(
             let job = own_job.insert(prepare(plan, launch, launch.resume || redo.is_some(), console)?);
             settings = own_settings(job, plan, &resolved)?;
             related::record(plan, &job.dir, !is_store(&job.dir));
+            if is_store(&job.dir) {
+                console.note_continuation();
+            }
         }
         settings.redo.clone_from(&redo);
         let place =

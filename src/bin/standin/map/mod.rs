@@ -30,7 +30,6 @@ pub mod plan;
 mod print_mark;
 mod process;
 pub mod records;
-pub mod redirection;
 mod related;
 mod released;
 mod result;

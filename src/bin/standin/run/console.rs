@@ -1,6 +1,7 @@
 //! Everything that a run prints. One thread does the writing, so that a blocked output does not stop the supervision.
 
 mod lines;
+mod output_copy;
 mod printer;
 mod repeats;
 
@@ -47,6 +48,8 @@ enum PrintRequest {
     /// A line of this process's own log. The sender is dropped once it has been printed.
     OwnLog(String, oneshot::Sender<()>),
     Facts(ClusterFacts),
+    /// The run continues a job.
+    Continuation,
     /// It may have the reason why the job has failed.
     Summary(RunSummary, Option<String>),
     /// Lines from the standard error of a process.
@@ -125,6 +128,11 @@ impl Console {
             drop(wait.blocking_recv());
             String::new()
         });
+    }
+
+    /// Must precede the output of a run that continues a job.
+    pub fn note_continuation(&self) {
+        drop(self.queue.try_send(PrintRequest::Continuation));
     }
 
     pub fn observe(&self, report: &Report) {

@@ -260,6 +260,9 @@ pub async fn run(
     let launcher = LocalLauncher::new(program, &job.path, &token, slots, port.is_some(), console)?;
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
     let launcher = Rc::new(LocalLauncher { resumes: order.intent != RunIntent::Run, ..launcher });
+    if launcher.resumes {
+        console.note_continuation();
+    }
     let mut end = supervise(&mut supervisor, &launcher, &token, console, async || {
         RunEvent::Signal(signals.next().await)
     })

@@ -10,15 +10,21 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::output_copy::{OutputCopy, appends_to_earlier_output};
 use super::repeats::{ErrorSource, RepeatFilter};
 use super::{PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
 use crate::reporter::Reporter;
+use crate::run::default_parent;
+use crate::screen::plain;
 
 /// Without a terminal, the progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Printer {
     stdout: File,
+    /// Whether the standard output was a file with content, opened for appending, when the command started.
+    appends: bool,
+    copy: Option<OutputCopy>,
     bar: Option<ProgressBar>,
     /// The last progress that was printed as a line, and when.
     printed: Option<(String, Instant)>,
@@ -30,7 +36,9 @@ pub(super) struct Printer {
 impl Printer {
     pub(super) fn new(is_verbose: bool, output_loss: Arc<OnceLock<String>>) -> io::Result<Self> {
         let (repeats, reporter) = (RepeatFilter::default(), Reporter::new(is_verbose));
-        Ok(Self { stdout: stdout_file()?, bar: None, printed: None, repeats, reporter, output_loss })
+        let stdout = stdout_file()?;
+        let appends = appends_to_earlier_output(&stdout);
+        Ok(Self { stdout, appends, copy: None, bar: None, printed: None, repeats, reporter, output_loss })
     }
 
     pub(super) fn serve(mut self, mut requests: mpsc::Receiver<PrintRequest>) {
@@ -41,10 +49,8 @@ impl Printer {
         while let Some(request) = requests.blocking_recv() {
             match request {
                 PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
-                PrintRequest::Notice(text) => {
-                    let text = self.reporter.notice(&text, Instant::now());
-                    self.write_errors(|_| text);
-                }
+                PrintRequest::Notice(text) => self.notify(&text),
+                PrintRequest::Continuation => self.protect_output(),
                 PrintRequest::OwnLog(line, _printed) => {
                     let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
                     self.write_errors(|_| text);
@@ -55,6 +61,7 @@ impl Printer {
                     reason.inspect(|why| self.reporter.note_failure(why));
                     let text = self.reporter.summarize(summary);
                     self.write_errors(|repeats| repeats.take_due(None) + &text);
+                    self.copy.as_ref().and_then(OutputCopy::notice).inspect(|text| self.notify(&plain(text)));
                 }
                 PrintRequest::Errors(source, text, _permit) => self.report_errors(source, &text),
                 PrintRequest::Exited { source, is_error } => {
@@ -78,9 +85,25 @@ impl Printer {
                 PrintRequest::Flush(done) => {
                     self.erase();
                     self.write_errors(|repeats| repeats.take_due(None));
+                    self.copy.iter_mut().for_each(OutputCopy::sync);
                     let _ = done.send(());
                 }
             }
+        }
+    }
+
+    fn notify(&mut self, text: &str) {
+        let text = self.reporter.notice(text, Instant::now());
+        self.write_errors(|_| text);
+    }
+
+    fn protect_output(&mut self) {
+        self.copy = OutputCopy::of(&self.stdout, default_parent().with_file_name("standin-output"));
+        if self.appends {
+            self.notify(
+                "this run appends to a file that is not empty. It may repeat the output of an earlier run, so check \
+                 that file for duplicates",
+            );
         }
     }
 
@@ -119,6 +142,7 @@ impl Printer {
     }
 
     fn write_output(&mut self, bytes: &[u8]) {
+        self.copy.iter_mut().for_each(|copy| copy.write(bytes));
         if let Err(error) = self.stdout.write_all(bytes) {
             self.output_loss.get_or_init(|| describe_loss(&error));
         }

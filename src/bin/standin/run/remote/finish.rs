@@ -6,7 +6,6 @@ use super::launcher::HostLauncher;
 use super::local_entry::{LocalEntry, OpenEntry};
 use super::session::{REMOVED, RESUMED};
 use crate::map::delivery::{Delivery, KEPT_FOR_REDO};
-use crate::map::redirection::KEPT_FOR_REDIRECTION;
 use crate::run::RunOrder;
 use crate::run::files::FetchOrder;
 use crate::run::manifest::short_id;
@@ -93,12 +92,8 @@ impl RunFinish<'_> {
         if let Some(map) =
             delivery.map.filter(|_| self.end == RunEnd::Finished && is_delivered && flaw.is_none())
         {
-            if self.entry.as_ref().is_some_and(|entry| map.take_omitted_redirection(entry.dir())) {
-                flaw = Some(KEPT_FOR_REDIRECTION);
-            } else {
-                self.entry.as_ref().inspect(|entry| map.record_success(entry.dir()));
-                has_doubts = launcher.has_doubts().await;
-            }
+            self.entry.as_ref().inspect(|entry| map.record_success(entry.dir()));
+            has_doubts = launcher.has_doubts().await;
         }
         self.clean_up(is_delivered, delivered == Ok(true), flaw, has_doubts).await;
         delivered.map(|_| self.end)
