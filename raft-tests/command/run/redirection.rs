@@ -5,15 +5,26 @@ use std::fs;
 use super::{Desk, Launcher};
 use crate::job_process::Signal;
 
+const COPY_NOTICE: &str = "is kept for a week in ";
+
 impl Desk {
     /// Gives a shell the command that an earlier run has printed, followed by `| tail -n 1`. Returns the copy of the
     /// standard output that the run names.
     pub(super) fn continue_into_pipe(&self, earlier: &str) -> String {
         let line = earlier.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
-        let mut shell = self.0.command("bash");
-        shell.args(["-o", "pipefail", "-c", &format!("env {line} | tail -n 1")]);
-        let output = Launcher::start(&mut shell).exits(0, &["standard output is also in "]);
-        fs::read_to_string(output.split_once(" is also in ").unwrap().1.lines().next().unwrap()).unwrap()
+        let output = self.run_line(&format!("{line} | tail -n 1")).exits(0, &[COPY_NOTICE]);
+        fs::read_to_string(output.split_once(COPY_NOTICE).unwrap().1.lines().next().unwrap()).unwrap()
+    }
+
+    fn run_line(&self, line: &str) -> Launcher {
+        let arguments = ["-o", "pipefail", "-c", line, env!("CARGO_BIN_EXE_standin")];
+        Launcher::start(self.0.command("bash").args(arguments))
+    }
+
+    /// Its second task fails until the file `fixed` exists.
+    fn map_with_redirection(&self, options: &str, redirection: &str) -> Launcher {
+        self.write("task", r#"[ "$1" != 2 ] || [ -e fixed ] || exit 1; echo "$1""#);
+        self.run_line(&format!("$0 map --each n=1..3 --attempts 1 {options} -- sh task {{n}} {redirection}"))
     }
 }
 
@@ -34,15 +45,22 @@ fn a_run_that_continues_into_a_pipe_keeps_a_copy_of_its_output() {
 fn only_a_map_that_continues_warns_that_it_appends_to_earlier_output() {
     let desk = Desk::new();
     desk.write("results", "unrelated\n");
-    desk.write("task", r#"[ "$1" != 2 ] || [ -e fixed ] || exit 1; echo "$1""#);
-    let start = || {
-        let line = r#"exec "$0" map --each n=1..3 --attempts 1 -- sh task {n} >>results"#;
-        Launcher::start(desk.0.command("sh").args(["-c", line, env!("CARGO_BIN_EXE_standin")]))
-    };
+    let start = || desk.map_with_redirection("", ">>results");
     let warning = "check that file for duplicates";
     assert!(!start().exits(70, &[]).contains(warning));
     desk.write("fixed", "");
     start().exits(0, &[warning]);
     assert_eq!(desk.read("results"), "unrelated\n1\n3\n1\n2\n3\n");
     assert!(!desk.path(".local/state/standin-output").exists());
+}
+
+#[test]
+fn a_job_is_kept_if_its_output_cannot_be_copied() {
+    let desk = Desk::new();
+    desk.map_with_redirection("", ">results").exits(70, &[]);
+    desk.write("fixed", "");
+    desk.write(".local/state/standin-output", "not a directory");
+    desk.map_with_redirection("", "| tail -n 1").exits(0, &["cannot copy", "resume the job with `> FILE`"]);
+    desk.map_with_redirection("--resume", ">results").exits(0, &["3 reused"]);
+    assert_eq!((desk.read("results"), desk.kept_jobs()), ("1\n2\n3\n".into(), vec![]));
 }

@@ -297,12 +297,14 @@ pub fn run(
              correct the list"
         ));
     }
+    let mut reason_to_keep = has_doubts.then_some(KEPT_FOR_REDO);
     if let Some(job) = own_job.as_ref().filter(|_| has_succeeded) {
         related::record_success(plan, &job.dir);
-        if has_doubts {
+        reason_to_keep = reason_to_keep.or_else(|| runtime.block_on(console.save_output_copy()));
+        if let Some(why) = reason_to_keep {
             console.notify(&format!(
-                "the job is kept, because {KEPT_FOR_REDO}. The same command without --redo or --resume starts a new \
-                 job. To delete this one, run:\n  standin jobs delete {}",
+                "the job is kept, because {why}. The same command without --redo or --resume starts a new job. \
+                 To delete this one, run:\n  standin jobs delete {}",
                 quoted(job.dir.as_ref())
             ));
         }
@@ -311,7 +313,7 @@ pub fn run(
     // This stops the peer.
     drop(runtime);
     own_job
-        .filter(|job| (has_succeeded && !has_doubts) || !is_store(&job.dir))
+        .filter(|job| (has_succeeded && reason_to_keep.is_none()) || !is_store(&job.dir))
         .map_or(Ok(()), OwnJob::delete)?;
     if status == 0 { names.map(|()| 0) } else { Ok(status) }
 }

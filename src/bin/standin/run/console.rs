@@ -50,6 +50,8 @@ enum PrintRequest {
     Facts(ClusterFacts),
     /// The run continues a job.
     Continuation,
+    /// The answer says whether all standard output is in a file, if it has to be.
+    SaveCopy(oneshot::Sender<bool>),
     /// It may have the reason why the job has failed.
     Summary(RunSummary, Option<String>),
     /// Lines from the standard error of a process.
@@ -133,6 +135,14 @@ impl Console {
     /// Must precede the output of a run that continues a job.
     pub fn note_continuation(&self) {
         drop(self.queue.try_send(PrintRequest::Continuation));
+    }
+
+    /// Must precede the deletion of a job that has succeeded. Returns a reason to keep it instead.
+    pub async fn save_output_copy(&self) -> Option<&'static str> {
+        let (answer, is_saved) = oneshot::channel();
+        drop(self.wait_for_printer(self.queue.send(PrintRequest::SaveCopy(answer))).await);
+        (self.wait_for_printer(is_saved).await != Ok(true))
+            .then_some("its output is in no file; if you need one, resume the job with `> FILE`")
     }
 
     pub fn observe(&self, report: &Report) {

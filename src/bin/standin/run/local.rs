@@ -201,6 +201,7 @@ async fn open_job(
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
+        console.note_continuation();
         if replaces_recovery {
             console.notify(
                 "that job has this token and savepoint location; to use only what the location holds, first remove \
@@ -260,9 +261,6 @@ pub async fn run(
     let launcher = LocalLauncher::new(program, &job.path, &token, slots, port.is_some(), console)?;
     let mut supervisor = JobSupervisor::new((0..processes.into()).map(label).collect(), false, None);
     let launcher = Rc::new(LocalLauncher { resumes: order.intent != RunIntent::Run, ..launcher });
-    if launcher.resumes {
-        console.note_continuation();
-    }
     let mut end = supervise(&mut supervisor, &launcher, &token, console, async || {
         RunEvent::Signal(signals.next().await)
     })
@@ -280,7 +278,11 @@ pub async fn run(
     let advice =
         has_failures.then(|| format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
     console.summarize(supervisor.summary(&end, advice), None);
-    match supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok()) {
+    let mut reason_to_keep = supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok());
+    if reason_to_keep.is_none() {
+        reason_to_keep = console.save_output_copy().await.map(Into::into);
+    }
+    match reason_to_keep {
         None => job.delete().unwrap_or_else(|why| console.notify(&why)),
         Some(_) if job.is_unused() => {}
         // It has no results, and would make `--resume` ambiguous.

@@ -1,22 +1,22 @@
-//! Protects the standard output of a run that continues a job.
+//! A run that continues a job deletes it only if its standard output is in a file.
 //!
-//! The printed command that continues a job lacks the user's `> FILE`, and its success deletes the job. It cannot have
-//! the redirection, because a shell empties the file even if the command is then refused. So output that goes to no
-//! file is also copied to one.
+//! The printed command that continues a job lacks the user's `> FILE`. It cannot have the redirection, because a shell
+//! empties the file even if the command is then refused. So output for a terminal or pipe is also copied to a file.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_getfl};
 
 use crate::access::wall_clock;
-use crate::run::{create_private, is_locked};
+use crate::run::create_private;
 use crate::screen::size;
 
-const COPIES_KEPT: usize = 10;
-const MAX_BYTES: u64 = 1 << 30;
-const SUFFIX: &str = ".stdout";
+const LIFETIME: Duration = Duration::from_hours(7 * 24);
+/// The limit for all copies together.
+const MAX_BYTES: u64 = 2_000_000_000;
 
 /// Whether this appends to a file that may have an earlier run's output.
 pub(super) fn appends_to_earlier_output(stdout: &File) -> bool {
@@ -24,111 +24,99 @@ pub(super) fn appends_to_earlier_output(stdout: &File) -> bool {
         && stdout.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)
 }
 
-enum CopyState {
-    /// A run without output leaves no file.
-    Unopened,
-    /// The file is locked, so that other runs keep it.
-    Open(File, PathBuf),
-    Failed(io::Error),
+/// It has no name, so a run that does not succeed leaves nothing behind.
+struct UnsavedCopy {
+    file: File,
+    /// The number of bytes that may still be written.
+    room: u64,
 }
 
 pub(super) struct OutputCopy {
     dir: PathBuf,
-    /// The number of bytes that may still be written.
-    room: u64,
-    state: CopyState,
+    /// It is `None` until there is output.
+    unsaved: Option<io::Result<UnsavedCopy>>,
 }
 
 impl OutputCopy {
     /// A regular file needs no copy.
     pub(super) fn of(stdout: &File, dir: PathBuf) -> Option<Self> {
         let is_file = stdout.metadata().is_ok_and(|file| file.is_file());
-        (!is_file).then_some(Self { dir, room: MAX_BYTES, state: CopyState::Unopened })
+        (!is_file).then_some(Self { dir, unsaved: None })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
-        if matches!(self.state, CopyState::Unopened) && !bytes.is_empty() {
-            self.state = create(&self.dir).unwrap_or_else(CopyState::Failed);
-        }
-        let room = self.room.checked_sub(bytes.len() as u64);
-        self.room = room.unwrap_or(0);
-        self.update(|file| match room {
-            Some(_) => file.write_all(bytes),
-            None => Err(io::Error::other(format!("it exceeds {}", size(MAX_BYTES)))),
-        });
+        let unsaved = self.unsaved.take().unwrap_or_else(|| UnsavedCopy::create(&self.dir));
+        self.unsaved = Some(unsaved.and_then(|copy| copy.append(bytes)));
     }
 
-    pub(super) fn sync(&mut self) {
-        self.update(|file| file.sync_data());
-    }
-
-    /// Deletes a copy that would be incomplete.
-    fn update(&mut self, change: impl FnOnce(&mut File) -> io::Result<()>) {
-        if let CopyState::Open(file, path) = &mut self.state
-            && let Err(error) = change(file)
-        {
-            drop(fs::remove_file(path));
-            self.state = CopyState::Failed(error);
-        }
-    }
-
-    pub(super) fn notice(&self) -> Option<String> {
-        match &self.state {
-            CopyState::Unopened => None,
-            CopyState::Open(_, path) => Some(format!(
-                "in case an earlier run was redirected, this run's whole standard output is also in {}",
-                path.display()
-            )),
-            CopyState::Failed(error) => {
-                Some(format!("no copy of this run's standard output is kept: {error}"))
-            }
-        }
+    /// Makes the copy durable, and returns its path unless there was no output.
+    pub(super) fn save(self) -> Result<Option<PathBuf>, String> {
+        let saved = self.unsaved.map(|copy| copy?.save(&self.dir)).transpose();
+        saved.map_err(|e| format!("cannot copy the standard output to {}: {e}", self.dir.display()))
     }
 }
 
-fn create(dir: &Path) -> io::Result<CopyState> {
-    create_private(dir)?;
-    let mut older = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|entry| entry.path()));
-    older.retain(|path| path.to_string_lossy().ends_with(SUFFIX));
-    older.sort();
-    for path in older.iter().rev().skip(COPIES_KEPT - 1).filter(|path| !is_locked(path)) {
-        drop(fs::remove_file(path));
+impl UnsavedCopy {
+    /// Also deletes the expired copies.
+    fn create(dir: &Path) -> io::Result<Self> {
+        create_private(dir)?;
+        let mut room = MAX_BYTES;
+        for entry in fs::read_dir(dir)?.flatten() {
+            let Ok(older) = entry.metadata() else { continue };
+            if wall_clock().duration_since(older.modified()?).is_ok_and(|age| age > LIFETIME) {
+                drop(fs::remove_file(entry.path()));
+            } else {
+                room = room.saturating_sub(older.len());
+            }
+        }
+        Ok(Self { file: tempfile::tempfile_in(dir)?, room })
     }
-    let time = humantime::format_rfc3339_seconds(wall_clock()).to_string().replace(':', "") + "-";
-    let (file, path) =
-        tempfile::Builder::new().prefix(&time).rand_bytes(4).suffix(SUFFIX).tempfile_in(dir)?.keep()?;
-    drop(file.try_lock());
-    Ok(CopyState::Open(file, path))
+
+    fn append(mut self, bytes: &[u8]) -> io::Result<Self> {
+        let is_full = || io::Error::other(format!("the copies there would exceed {}", size(MAX_BYTES)));
+        self.room = self.room.checked_sub(bytes.len() as u64).ok_or_else(is_full)?;
+        self.file.write_all(bytes).map(|()| self)
+    }
+
+    fn save(mut self, dir: &Path) -> io::Result<PathBuf> {
+        let time = humantime::format_rfc3339_seconds(wall_clock()).to_string().replace(':', "") + "-";
+        let mut named = tempfile::Builder::new().prefix(&time).rand_bytes(4).tempfile_in(dir)?;
+        self.file.rewind()?;
+        io::copy(&mut self.file, named.as_file_mut())?;
+        named.as_file().sync_all()?;
+        File::open(dir)?.sync_all()?;
+        Ok(named.keep()?.1)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn copy_in(dir: &Path) -> OutputCopy {
-        OutputCopy::of(&File::open("/dev/null").unwrap(), dir.into()).unwrap()
+    fn copy_of(pieces: &[&str], dir: &Path) -> OutputCopy {
+        let mut copy = OutputCopy::of(&File::open("/dev/null").unwrap(), dir.into()).unwrap();
+        pieces.iter().for_each(|piece| copy.write(piece.as_bytes()));
+        copy
     }
 
     #[test]
-    fn a_copy_is_whole_or_deleted() {
+    fn only_a_saved_copy_with_output_leaves_a_file() {
         let dir = tempfile::tempdir().unwrap();
-        let mut copy = OutputCopy { room: 4, ..copy_in(dir.path()) };
-        assert_eq!(copy.notice(), None);
-        copy.write(b"ab");
-        copy.write(b"cd");
-        let path = copy.notice().unwrap().split_once(" also in ").unwrap().1.to_owned();
-        assert_eq!(fs::read(&path).unwrap(), b"abcd");
-        copy.write(b"e");
-        assert!(copy.notice().unwrap().contains("it exceeds") && !Path::new(&path).exists());
+        drop(copy_of(&["ab"], dir.path()));
+        assert_eq!(copy_of(&[], dir.path()).save(), Ok(None));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        let path = copy_of(&["ab", "cd"], dir.path()).save().unwrap().unwrap();
+        assert_eq!(fs::read(path).unwrap(), b"abcd");
     }
 
     #[test]
-    fn old_copies_are_deleted_unless_a_run_still_writes_them() {
+    fn only_an_expired_copy_makes_room_for_another() {
         let dir = tempfile::tempdir().unwrap();
-        let path = |number: usize| dir.path().join(format!("1970-{number:02}{SUFFIX}"));
-        let files = Vec::from_iter((0..COPIES_KEPT + 2).map(|number| File::create(path(number)).unwrap()));
-        files[0].lock().unwrap();
-        copy_in(dir.path()).write(b"a");
-        assert_eq!(Vec::from_iter((0..files.len()).filter(|number| !path(*number).exists())), [1, 2]);
+        let older = File::create(dir.path().join("older")).unwrap();
+        older.set_len(MAX_BYTES - 3).unwrap();
+        assert!(copy_of(&["ab", "cd", "e"], dir.path()).save().unwrap_err().contains("would exceed"));
+        older.set_modified(wall_clock() - LIFETIME * 2).unwrap();
+        assert!(copy_of(&["ab", "cd"], dir.path()).save().is_ok());
+        assert!(!dir.path().join("older").exists());
     }
 }

@@ -51,6 +51,7 @@ impl Printer {
                 PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
                 PrintRequest::Notice(text) => self.notify(&text),
                 PrintRequest::Continuation => self.protect_output(),
+                PrintRequest::SaveCopy(answer) => _ = answer.send(self.save_copy()),
                 PrintRequest::OwnLog(line, _printed) => {
                     let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
                     self.write_errors(|_| text);
@@ -61,7 +62,6 @@ impl Printer {
                     reason.inspect(|why| self.reporter.note_failure(why));
                     let text = self.reporter.summarize(summary);
                     self.write_errors(|repeats| repeats.take_due(None) + &text);
-                    self.copy.as_ref().and_then(OutputCopy::notice).inspect(|text| self.notify(&plain(text)));
                 }
                 PrintRequest::Errors(source, text, _permit) => self.report_errors(source, &text),
                 PrintRequest::Exited { source, is_error } => {
@@ -85,7 +85,6 @@ impl Printer {
                 PrintRequest::Flush(done) => {
                     self.erase();
                     self.write_errors(|repeats| repeats.take_due(None));
-                    self.copy.iter_mut().for_each(OutputCopy::sync);
                     let _ = done.send(());
                 }
             }
@@ -105,6 +104,19 @@ impl Printer {
                  that file for duplicates",
             );
         }
+    }
+
+    fn save_copy(&mut self) -> bool {
+        let saved = self.copy.take().map_or(Ok(None), OutputCopy::save);
+        match &saved {
+            Ok(None) => {}
+            Ok(Some(path)) => self.notify(&plain(&format!(
+                "in case you meant to redirect it, what this run has printed is kept for a week in {}",
+                path.display()
+            ))),
+            Err(why) => self.notify(&plain(why)),
+        }
+        saved.is_ok()
     }
 
     fn report_errors(&mut self, source: ErrorSource, text: &str) {
