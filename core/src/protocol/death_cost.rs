@@ -10,6 +10,7 @@ use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::protocol::copies::Living;
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::quorum_probe::Voters;
+use crate::protocol::savepoint::STORE;
 use crate::protocol::state::{Standing, State};
 use crate::report::{ActorCounts, DeathCost};
 use crate::util::collections::{CollectMap, VecMap};
@@ -127,7 +128,7 @@ impl<'a> Machines<'a> {
             was_there |= is_gone(holder);
             is_left |= !is_gone(holder) && self.is_up(holder);
         }
-        if was_there && !is_left {
+        if was_there && !is_left && !is_in_store(line) {
             return Fate::Lost;
         }
         let Some(machine) = place.filter(|place| is_gone(*place)).and_then(|place| self.all.get(place))
@@ -159,6 +160,11 @@ impl<'a> Machines<'a> {
         });
         if goes_on { Fate::Moves(after) } else { Fate::Waits }
     }
+}
+
+/// Whether the savepoint from which the cluster was restored still has an actor's current checkpoint.
+fn is_in_store(line: &PackedEntry<'_>) -> bool {
+    line.copies().1.any(|disk| disk == STORE)
 }
 
 /// Whether anybody would miss an actor who has not lost it already.
@@ -226,7 +232,11 @@ impl DirectorySurvey {
                 None if line.is_value() && living.have_one(line.copies().1) => actors.running += 1,
                 None => {
                     actors.waiting += 1;
-                    actors.unreadable += u64::from(state.unable_to_restore(&line).is_some());
+                    if state.unable_to_restore(&line).is_some() {
+                        actors.unreadable += 1;
+                    } else if is_in_store(&line) && !living.have_one(line.copies().1) {
+                        actors.downloading += 1;
+                    }
                 }
             }
             actors.short_of_copies += u64::from(!line.lost() && !living.are_enough(&line));
@@ -237,7 +247,7 @@ impl DirectorySurvey {
                 return;
             }
             let copies = machines.holders(&line).filter(|at| machines.is_up(*at)).count();
-            if copies > 0 {
+            if copies > 0 && !is_in_store(&line) {
                 *fewest_copies = Some(fewest_copies.map_or(copies, |fewest| fewest.min(copies)));
             }
             // Where there are two, no single death takes both.

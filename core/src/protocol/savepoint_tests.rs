@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{ActorId, ClusterId, Epoch, Incarnation, NodeId, RaftId};
 use crate::protocol::apply::{At, Changes};
 use crate::protocol::command::{Admit, Checkpoint, ClusterSettings, Command, HeldCopy, Response};
+use crate::protocol::death_cost::DirectorySurvey;
 use crate::protocol::event::Event;
 use crate::protocol::level::Level;
 use crate::protocol::restoration::{NO_ADDRESS, Restoration};
@@ -266,6 +267,23 @@ fn a_process_that_the_saved_cluster_had_admitted_gets_a_new_incarnation() {
         Admit { node: node("b"), addr, raft_id, nonce, kinds, labels, replaces, term: 1, silent_ms: 0 };
     apply(&mut state, 1, &Command::Admit(admit));
     assert_eq!(state.members.get(&node("b")).unwrap().incarnation, Incarnation(BASE + 1));
+}
+
+#[test]
+fn the_status_counts_the_store_as_a_copy_that_needs_a_download() {
+    let without_host = |disks| ActorRecord { host: None, ..saved(disks) };
+    let state = cluster(&[
+        ("downloaded", saved(&[2, STORE.0])),
+        ("downloading", without_host(&[STORE.0])),
+        ("copy is down", without_host(&[4])),
+    ]);
+    let mut survey = DirectorySurvey::default();
+    while survey.look(&state, 2) {}
+    let counts = survey.actors();
+    assert_eq!((counts.waiting, counts.downloading, counts.waiting_for_machines()), (2, 1, 1));
+    let voters = vec![[1, 2, 3].map(RaftId).into()];
+    assert_eq!(survey.share(&state, &voters, &node("b")).cost.lost, 0);
+    assert_eq!(survey.spare_machines(&state, &voters), Some(1));
 }
 
 #[test]

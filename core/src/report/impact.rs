@@ -65,4 +65,14 @@ pub struct ActorCounts {
     /// registered their kind.
     #[serde(skip_serializing_if = "is_default")]
     pub unreadable: u64,
+    /// Waiting actors whose checkpoints have yet to be downloaded from the savepoint, after a recovery.
+    #[serde(skip_serializing_if = "is_default")]
+    pub downloading: u64,
+}
+
+impl ActorCounts {
+    /// Returns the number of waiting actors that need a machine, and not another program or a download.
+    pub fn waiting_for_machines(&self) -> u64 {
+        self.waiting.saturating_sub(self.unreadable).saturating_sub(self.downloading)
+    }
 }

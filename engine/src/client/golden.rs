@@ -274,6 +274,7 @@ fn reports(to: &mut Samples) {
     };
     by_name(to, "slow member", &MemberReport { slowness: Some(slowness), ..known });
     by_name(to, "blocker of a checkpoint", &blocker(BlockerKind::Checkpoint));
+    by_name(to, "counts with downloading actors", &with_fields!(report.actors, downloading: 300));
     to.since(R_2A3B924);
     let obstacle = Some("no majority".to_owned());
     by_name(to, "report of trouble", &Report { obstacle, leader: None, spare_machines: None, ..report });

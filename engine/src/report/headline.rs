@@ -195,7 +195,11 @@ impl Report {
                 counted(self.actors.unreadable, "waits", "wait")
             ));
         }
-        let waiting = self.actors.waiting.saturating_sub(self.actors.unreadable);
+        if self.actors.downloading > 0 {
+            let waiting = counted(self.actors.downloading, "waits", "wait");
+            said.push(format!("{waiting} for the download from the savepoint."));
+        }
+        let waiting = self.actors.waiting_for_machines();
         if waiting > 0 {
             let away = self
                 .those(|m| !m.is_up() && m.if_it_dies.waiting + m.if_it_dies.moving + m.if_it_dies.lost > 0);
@@ -385,6 +389,16 @@ mod tests {
             report.headline(),
             "The cluster has no majority, so nothing can be committed and no actor runs. If the missing disks are \
              lost, `standin rescue` can rebuild the cluster from the remaining disks."
+        );
+    }
+
+    #[test]
+    fn actors_that_await_their_download_do_not_ask_for_machines() {
+        let mut report = report(Some(2), &[("w1", UP, false, 0)]);
+        report.actors = with_fields!(ActorCounts::default(), waiting: 4, downloading: 4);
+        assert_eq!(
+            report.headline(),
+            "Any 2 machines may die now, even at once. 4 actors wait for the download from the savepoint."
         );
     }
 

@@ -163,7 +163,7 @@ impl Desk {
     }
 
     fn run_line_after(&self, heading: &str, output: &str) -> Launcher {
-        let line = output.split_once(heading).unwrap().1.lines().next().unwrap();
+        let line = line_after(heading, output);
         Launcher::start(self.0.command("sh").args(["-c", &format!("exec env {line}")]))
     }
 
@@ -191,6 +191,11 @@ impl Desk {
     fn start(&self, options: &[&str]) -> Launcher {
         Launcher::start(self.command(options).args(["--", PROGRAM]).args(ARGUMENTS))
     }
+}
+
+/// The text from the end of a heading to the end of that line.
+fn line_after<'a>(heading: &str, output: &'a str) -> &'a str {
+    output.split_once(heading).unwrap().1.lines().next().unwrap()
 }
 
 /// A running `standin run`.

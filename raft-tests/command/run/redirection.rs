@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Desk, Launcher};
+use super::{Desk, Launcher, line_after};
 use crate::job_process::Signal;
 
 const COPY_NOTICE: &str = "is kept for a week in ";
@@ -11,9 +11,9 @@ impl Desk {
     /// Gives a shell the command that an earlier run has printed, followed by `| tail -n 1`. Returns the copy of the
     /// standard output that the run names.
     pub(super) fn continue_into_pipe(&self, earlier: &str) -> String {
-        let line = earlier.split_once("To continue, run:\n").unwrap().1.lines().next().unwrap();
+        let line = line_after("To continue, run:\n", earlier);
         let output = self.run_line(&format!("{line} | tail -n 1")).exits(0, &[COPY_NOTICE]);
-        fs::read_to_string(output.split_once(COPY_NOTICE).unwrap().1.lines().next().unwrap()).unwrap()
+        fs::read_to_string(line_after(COPY_NOTICE, &output)).unwrap()
     }
 
     fn run_line(&self, line: &str) -> Launcher {
@@ -24,7 +24,9 @@ impl Desk {
     /// Its second task fails until the file `fixed` exists.
     fn map_with_redirection(&self, options: &str, redirection: &str) -> Launcher {
         self.write("task", r#"[ "$1" != 2 ] || [ -e fixed ] || exit 1; echo "$1""#);
-        self.run_line(&format!("$0 map --each n=1..3 --attempts 1 {options} -- sh task {{n}} {redirection}"))
+        self.run_line(&format!(
+            "\"$0\" map --each n=1..3 --attempts 1 {options} -- sh task {{n}} {redirection}"
+        ))
     }
 }
 

@@ -72,6 +72,11 @@ pub fn wall_clock() -> SystemTime {
     SystemTime::now()
 }
 
+/// The start of a file name that sorts by its time of creation.
+pub fn time_prefix() -> String {
+    humantime::format_rfc3339_seconds(wall_clock()).to_string().replace(':', "") + "-"
+}
+
 /// The port that is meant where an address has none.
 const PORT: u16 = 7401;
 const REATTACH: &str = "No peer answers through ssh either: the hosts are unreachable, or the job has ended. To find \

@@ -170,11 +170,13 @@ pub fn savepoints(report: &Report) -> String {
 }
 
 fn actors(report: &Report) -> String {
-    let ActorCounts { all, running, waiting, failed, lost, short_of_copies, unreadable, .. } = report.actors;
+    let ActorCounts { all, running, failed, lost, short_of_copies, unreadable, downloading, .. } =
+        report.actors;
     let state = if report.holds_lease { "running" } else { "in an unknown state" };
     let mut parts = vec![format!("{running} {state}")];
     let others = [
-        (waiting.saturating_sub(unreadable), "waiting for their machines"),
+        (report.actors.waiting_for_machines(), "waiting for their machines"),
+        (downloading, "waiting for their download"),
         (unreadable, "waiting for a program that can restore them"),
         (failed, "stopped because they panicked too often"),
         (lost, "lost"),

@@ -98,7 +98,7 @@ impl Shared {
             crate::warn!(
                 %node, %actor,
                 advice = "keep its data directory; to give the copies more time, raise `leave-within` or the deadline",
-                "this peer has left with the only copy of some data"
+                "this peer has left with data of which no remaining peer is known to have a copy"
             );
         }
         let full = lock(&self.disks.full).clone();

@@ -95,8 +95,8 @@ impl Shared {
         if let Err(why) = outcome {
             crate::alert!(
                 node = %self.own.node, why,
-                advice = "keep the data directories, which have the only copy of the work since the previous \
-                 savepoint; check the location, or raise `leave-within`",
+                advice = "if no other peer stays, keep the data directories, which then have the only copy of the work \
+                 since the previous savepoint; check the location, or raise `leave-within`",
                 "leaving without a new savepoint"
             );
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::output_dir::is_relative_name;
 use super::result::{AttemptRecord, CommandOutput};
-use crate::access::wall_clock;
+use crate::access::time_prefix;
 use crate::run::{create_private, default_parent, is_locked, remove_tree};
 use crate::screen::plain;
 
@@ -46,8 +46,7 @@ impl RunLog {
     pub fn create(chosen: Option<&Path>) -> io::Result<Self> {
         let parent = chosen.map_or_else(|| default_parent().with_file_name("standin-logs"), Path::to_owned);
         create_private(&parent)?;
-        let time = humantime::format_rfc3339_seconds(wall_clock()).to_string().replace(':', "");
-        let dir = tempfile::Builder::new().prefix(&(time + "-")).rand_bytes(4).tempdir_in(&parent)?.keep();
+        let dir = tempfile::Builder::new().prefix(&time_prefix()).rand_bytes(4).tempdir_in(&parent)?.keep();
         let mut table = File::create(dir.join(TABLE))?;
         drop(table.try_lock());
         table.write_all(b"index\tinput\thost\tstart\tseconds\tstatus\trepeated\n")?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::fs::{OFlags, fcntl_getfl};
 
-use crate::access::wall_clock;
+use crate::access::{time_prefix, wall_clock};
 use crate::run::create_private;
 use crate::screen::size;
 
@@ -79,8 +79,7 @@ impl UnsavedCopy {
     }
 
     fn save(mut self, dir: &Path) -> io::Result<PathBuf> {
-        let time = humantime::format_rfc3339_seconds(wall_clock()).to_string().replace(':', "") + "-";
-        let mut named = tempfile::Builder::new().prefix(&time).rand_bytes(4).tempfile_in(dir)?;
+        let mut named = tempfile::Builder::new().prefix(&time_prefix()).rand_bytes(4).tempfile_in(dir)?;
         self.file.rewind()?;
         io::copy(&mut self.file, named.as_file_mut())?;
         named.as_file().sync_all()?;
