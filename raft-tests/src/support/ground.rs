@@ -55,6 +55,11 @@ pub fn repeated(everyday: u64, thorough: u64) -> u64 {
     if std::env::var_os("STANDIN_THOROUGH").is_some() { thorough } else { everyday }
 }
 
+/// Like [`repeated`], but `make test-real` also uses the larger count. It is for tests that then simulate nothing.
+pub fn repeated_on_real_parts(everyday: u64, thorough: u64) -> u64 {
+    if is_real() { thorough } else { repeated(everyday, thorough) }
+}
+
 /// Runs a test, whose clusters are from [`start`].
 pub fn on_either_ground(test: impl Future<Output = ()>) {
     if is_real() {

@@ -17,7 +17,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::support::ground::repeated;
+use crate::support::ground::repeated_on_real_parts;
 use crate::support::{PATIENCE, on_either_ground, start};
 
 /// What fields and variants are called.
@@ -521,7 +521,7 @@ fn states_of_all_shapes_are_the_same_elsewhere_or_were_refused() {
     on_either_ground(async {
         let vaults = || Kind::of::<Vault>().handles::<Draw>().handles::<Look>();
         let mut cluster = start(3, move |builder| builder.kind(vaults())).await;
-        let (host, from, seeds) = (2, 0, repeated(200, 2000));
+        let (host, from, seeds) = (2, 0, repeated_on_real_parts(200, 2000));
         let (mut kept, mut wrong) = (vec![], vec![]);
         for seed in 0..seeds {
             let home =

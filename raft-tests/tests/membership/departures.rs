@@ -226,6 +226,7 @@ fn a_departure_goes_on_although_nobody_waits_for_it_any_more() {
         let left = |status: &standin::Status| status.members[peer.node_id()].standing == Standing::Left;
         cluster.peer(stays).wait_until(left, PATIENCE).await.unwrap();
         works(&cluster, stays, "pears").await;
+        assert_eq!(voters(&cluster, stays).len(), 3, "one of three keeps its vote, because it may return");
         cluster.shutdown().await;
     });
 }

@@ -14,7 +14,7 @@ use self::model::{Dice, Model};
 use self::writer::Wrote;
 use super::child::command;
 use super::words::{Role, WriterRole};
-use crate::support::ground::repeated;
+use crate::support::ground::repeated_on_real_parts;
 
 /// What is known of a store from outside.
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ fn live_and_die(dir: &std::path::Path, seed: u64, known: &mut Known, end: &End) 
 
 #[test]
 fn whatever_a_store_has_acknowledged_is_there_after_kills_at_random_points() {
-    let lives = repeated(50, 200);
+    let lives = repeated_on_real_parts(50, 200);
     let seed = 0x5eed;
     let dir = tempfile::tempdir().unwrap();
     let (mut known, mut dice, mut cut_short) = (Known::default(), Dice::new(seed), 0);

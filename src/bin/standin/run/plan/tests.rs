@@ -210,8 +210,9 @@ fn no_plan_replaces_a_job_or_reuses_the_results_of_other_arguments() {
                 let has_ended = |host: HostSurvey| {
                     host.is_stopped || host.mark_of("1").run != host.job.map(|it| it.run).unwrap_or_default()
                 };
-                change != Arguments && states.into_iter().filter_map(survey).any(has_ended)
-                    || states.contains(&"refinished")
+                // The second run has finished there, so a process of the first one has missed its end.
+                let is_superseded = states.contains(&"refinished");
+                change != Arguments && (is_superseded || states.into_iter().filter_map(survey).any(has_ended))
             }
             Ok(_) => change != Arguments,
             Err(refusal) => refusal.remedies.first().is_some_and(|first| *first != RunRemedy::Discard),
