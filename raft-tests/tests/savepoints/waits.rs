@@ -265,6 +265,39 @@ fn a_failed_poll_does_not_cancel_the_savepoint_of_a_departure() {
 }
 
 #[test]
+fn late_answers_of_the_followers_do_not_fail_a_savepoint() {
+    on_simulated_ground(async {
+        let site = Site::running(22, 3, None).await;
+        let is_leader = |peer: Peer| peer.status().leader.as_ref() == Some(peer.node_id());
+        let leader = (0..3).find(|machine| is_leader(site.peer(*machine))).unwrap();
+        let (peer, network) = (site.peer(leader), site.world.network());
+        site.set_faults(0..3, Faults { upload: Duration::from_millis(70), ..Faults::default() });
+        let (log, _guard) = Log::begin_at("warn");
+        // Each delay is long enough for Raft to refuse proposals, but too short for a member to lose its lease.
+        let delays = async {
+            loop {
+                for follower in (0..3).filter(|machine| *machine != leader) {
+                    network.cut(World::host(follower), World::host(leader));
+                }
+                sleep(Duration::from_millis(400)).await;
+                network.heal_all();
+                sleep(Duration::from_millis(400)).await;
+            }
+        };
+        let savepoints = async {
+            for _ in 0..40 {
+                peer.savepoint(PATIENCE).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = savepoints => {}
+            () = delays => {}
+        }
+        assert_eq!(log.take().iter().find(|line| line.contains("could not take a savepoint")), None);
+    });
+}
+
+#[test]
 fn the_retry_of_a_failed_job_on_an_empty_machine_has_its_finished_work() {
     on_simulated_ground(async {
         let location = MemoryLocation::new("job").location();

@@ -30,7 +30,7 @@ use crate::peer::shared::Shared;
 use crate::protocol::command::{Command, Response};
 use crate::protocol::savepoint::{SavepointCut, TakenSavepoint};
 use crate::protocol::state::{Member, Standing, State};
-use crate::raft::{Consensus, encode_state};
+use crate::raft::{Consensus, ProposeError, encode_state};
 use crate::task::run_blocking;
 use crate::util::backoff::backoff;
 use crate::wire::{Answer, PartProgress, Request};
@@ -140,7 +140,8 @@ impl Shared {
                 uploaded = self.upload_contents(savepoints, attempt, occasion, age).boxed() => break uploaded?,
                 () = savepoints.until_outdated(index, began) => {}
             }
-            attempt = SavepointAttempt::new(begin(savepoints, consensus).await?, occasion, false);
+            attempt =
+                SavepointAttempt::new(self.begin_savepoint(savepoints, consensus).await?, occasion, false);
         };
         let (own_list, is_complete) = (head.shared.clone(), head.lost_actors == 0);
         let head = self.publish(savepoints, head).await.map_err(store)?;
@@ -212,9 +213,41 @@ impl Shared {
         }
         let (cut, is_continued) = match unfinished_cut(consensus) {
             Some(cut) => (cut, true),
-            None => (begin(savepoints, consensus).await?, false),
+            None => (self.begin_savepoint(savepoints, consensus).await?, false),
         };
         Ok(SavepointAttempt::new(cut, occasion, is_continued))
+    }
+
+    /// Commits the entry whose state the savepoint has.
+    async fn begin_savepoint(
+        &self,
+        savepoints: &PeerSavepoints,
+        consensus: &Consensus,
+    ) -> Result<Arc<SavepointCut>, String> {
+        let (settings, is_fenced) = (savepoints.settings.clone(), savepoints.recover_after.is_some());
+        let command = Command::BeginSavepoint { settings, is_fenced };
+        match self.propose_while_leading(consensus, command).await.map_err(|e| e.to_string())? {
+            (_, Response::Refused(why)) => Err(why.to_string()),
+            (index, _) => {
+                let cut = consensus.applied().savepoint_cut().filter(|cut| cut.index == index);
+                cut.ok_or_else(|| "another leader has started a savepoint".to_owned())
+            }
+        }
+    }
+
+    /// A leader refuses proposals while its followers' answers are late, which is no reason for an attempt to fail.
+    pub(super) async fn propose_while_leading(
+        &self,
+        consensus: &Consensus,
+        command: Command,
+    ) -> Result<(u64, Response), ProposeError> {
+        loop {
+            let outcome = consensus.propose(command.clone()).await;
+            let is_delayed = matches!(outcome, Err(ProposeError::NotLeader)) && consensus.leads();
+            if !(is_delayed && self.own.pause(self.own.timing.heartbeat / 4).await) {
+                return outcome;
+            }
+        }
     }
 
     pub(super) fn poll_uploader<'a>(
@@ -317,20 +350,4 @@ pub(super) async fn own_records(
         return Err(io::Error::other("another cluster uses it"));
     }
     Ok(records)
-}
-
-/// Commits the entry whose state the savepoint has.
-async fn begin(savepoints: &PeerSavepoints, consensus: &Consensus) -> Result<Arc<SavepointCut>, String> {
-    let (settings, is_fenced) = (savepoints.settings.clone(), savepoints.recover_after.is_some());
-    match consensus
-        .propose(Command::BeginSavepoint { settings, is_fenced })
-        .await
-        .map_err(|e| e.to_string())?
-    {
-        (_, Response::Refused(why)) => Err(why.to_string()),
-        (index, _) => {
-            let cut = consensus.applied().savepoint_cut().filter(|cut| cut.index == index);
-            cut.ok_or_else(|| "another leader has started a savepoint".to_owned())
-        }
-    }
 }

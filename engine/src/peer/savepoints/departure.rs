@@ -225,7 +225,7 @@ impl Shared {
             }
             failures += usize::from(!why.contains(LOCATION_PROBLEM));
             // No process gives up on this kind of blocker.
-            let advice = "Fix the savepoint location. Otherwise this process leaves without it.";
+            let advice = "Fix that cause if it lasts. Otherwise this process leaves without the savepoint.";
             wait.set(WaitCause::new(BlockerKind::SlowTask, format!("a last savepoint ({why})"), advice));
         }
         Err(why)

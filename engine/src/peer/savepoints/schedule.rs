@@ -139,7 +139,7 @@ impl Shared {
                 }
             }
             let has_succeeded = outcome.is_ok();
-            match consensus.propose(Command::EndSavepoint { term, outcome }).await {
+            match self.propose_while_leading(consensus, Command::EndSavepoint { term, outcome }).await {
                 Ok((index, Response::Done)) => Some((index, has_succeeded)),
                 _ => None,
             }
