@@ -57,6 +57,8 @@ pub struct RunningAttempt {
 pub struct ProcessLoad {
     pub lanes: LaneLoad,
     pub running: Vec<RunningAttempt>,
+    /// The unsaved time of the attempts that have succeeded, but whose results are not yet durable.
+    pub unstored: Duration,
     /// The number of threads that still run although their attempts were abandoned.
     pub abandoned: usize,
     /// The number of tasks whose inputs this process has.

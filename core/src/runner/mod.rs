@@ -294,6 +294,7 @@ impl<A> StageRunner<A> {
         let ages = Vec::from_iter(
             running.iter().map(|attempt| (attempt.id.task, millis(now.since(attempt.started)))),
         );
+        let unsaved: Duration = running.iter().map(|attempt| now.since(attempt.unsaved_since)).sum();
         let saved = BTreeSet::from_iter(updates.saves.iter().map(|(task, _)| *task));
         let saving = ages.iter().copied().filter(|(task, _)| saved.contains(task)).collect();
         self.reports.in_flight = Some(ReportInFlight {
@@ -311,7 +312,7 @@ impl<A> StageRunner<A> {
             fences: fences.map(|(task, held)| (*task, held.fence)).collect(),
             running: ages,
             saved_at: self.held.iter().filter_map(|(task, held)| Some((*task, held.saved_at_ms?))).collect(),
-            unsaved_ms: millis(running.iter().map(|attempt| now.since(attempt.unsaved_since)).sum()),
+            unsaved_ms: millis(unsaved + load.unstored),
             updates,
             demand,
         }

@@ -3,12 +3,14 @@
 use standin::identity::Role;
 use standin::job::{self, Job};
 use standin::report::Report;
+use standin::testing::{Cluster, World};
 use standin::{Builder, Client};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+use crate::support::bulk::noise;
 use crate::support::stages::start_hanging_stage;
 use crate::support::{PATIENCE, on_simulated_ground, start};
 
@@ -101,5 +103,30 @@ fn progress_is_marked_as_stale_while_the_scheduler_is_unreachable() {
         assert!(report.job_is_stale && !report.holds_lease && has_hung(&report), "{report:?}");
         cluster.heal_all();
         assert_eq!(report_where(&client, |report| !report.job_is_stale).await.job_age_ms, None);
+    });
+}
+
+#[test]
+fn a_finished_task_counts_as_unsaved_until_its_result_is_replicated() {
+    on_simulated_ground(async {
+        let world = World::new(1);
+        let cluster = Cluster::simulated(world.clone(), 3, job::kinds).await.unwrap();
+        let job = Job::on(cluster.peer(1).clone()).await.unwrap();
+        for to in [0, 2] {
+            world.network().set_rate(cluster.host(1), cluster.host(to), Some(1_000_000));
+        }
+        let stage = job.run_async("large", [1], |n, task| async move {
+            sleep(Duration::from_secs(3)).await;
+            Ok(task.store(&noise(n, 8_000_000))?)
+        });
+        let unsaved = async || job.progress().await.unwrap().unsaved_ms.into_values().sum::<u64>();
+        let while_storing = async {
+            sleep(Duration::from_secs(7)).await;
+            unsaved().await
+        };
+        let (results, while_storing) = tokio::join!(stage.into_future(), while_storing);
+        results.unwrap();
+        assert!((3000..3500).contains(&while_storing), "{while_storing}");
+        assert_eq!(unsaved().await, 0);
     });
 }

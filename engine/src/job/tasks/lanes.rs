@@ -54,6 +54,8 @@ pub(super) struct EndedAttempt {
     pub(super) end: AttemptEnd,
     /// Its share of [`LaneTable::pending_bytes`].
     pub(super) bytes: usize,
+    /// Its share of [`LaneTable::pending_time`].
+    pub(super) unsaved: Duration,
     pub(super) took: Duration,
 }
 
@@ -81,6 +83,8 @@ pub(super) struct LaneTable {
     next_lane: u64,
     pub(super) ended: Vec<EndedAttempt>,
     pub(super) pending_bytes: usize,
+    /// The task time that would be repeated without the results that are not yet durable.
+    pub(super) pending_time: Duration,
     /// Whether a last attempt is among the tasks that are queued, or that were returned for lack of a lane.
     has_last_attempt: bool,
     deadlines_checked_at: Mono,
@@ -159,6 +163,7 @@ impl TaskLanes {
                 lanes
             },
             running: running.collect(),
+            unstored: table.pending_time,
             abandoned: self.share.abandoned().len(),
             known: self.stage.plan.inputs.count(),
         }
@@ -286,16 +291,21 @@ impl TaskLanes {
             }
             AttemptEnd::Failed(_) | AttemptEnd::Stopped => {}
         }
-        let bytes = match &end {
-            AttemptEnd::Done(result) => result.len() + data.stored.len() + data.spawned.bytes(),
-            _ => 0,
+        let now = self.now();
+        let (bytes, unsaved) = match &end {
+            AttemptEnd::Done(result) => (
+                result.len() + data.stored.len() + data.spawned.bytes(),
+                now.since(data.sent.unwrap_or(attempt.started)),
+            ),
+            _ => (0, Duration::ZERO),
         };
         drop(data);
         if table.ended.is_empty() {
             self.changed.notify_one();
         }
         table.pending_bytes += bytes;
-        table.ended.push(EndedAttempt { took: self.now().since(attempt.started), attempt, end, bytes });
+        table.pending_time += unsaved;
+        table.ended.push(EndedAttempt { took: now.since(attempt.started), attempt, end, bytes, unsaved });
     }
 
     /// Turns a shortage that the task's neighbours may have caused into a stop, which costs no attempt.

@@ -250,7 +250,7 @@ impl Shared {
         self.is_leaving.send_replace(true);
         let tasks_end = time.half();
         if tokio::time::timeout_at(tasks_end, self.is_leaving.closed()).await.is_err() {
-            crate::warn!(node = %self.own.node, "leaving before the progress of all tasks is durable");
+            crate::warn!(node = %self.own.node, "leaving before the results and progress of all tasks are durable");
         }
         if !departure.ends_job() {
             drop(tokio::time::timeout_at(tasks_end, self.serve_remote_tasks()).await);
@@ -312,7 +312,17 @@ impl Shared {
             Err(e) => return Err(WaitError::Undecided(e.to_string())),
         }
         if tokio::time::timeout_at(time.end, self.until_dispensable(departure, begun)).await.is_err() {
-            let why = self.why_disk_is_needed(&self.own.node).await.unwrap_or_else(|| {
+            let why_needed = self.why_disk_is_needed(&self.own.node).await;
+            // After a job has succeeded, its data is no longer needed.
+            if let Some(why) = why_needed.as_ref().filter(|_| departure != Departure::End) {
+                crate::warn!(
+                    node = %self.own.node, why,
+                    advice = "keep its data directory; to give the copies more time, raise `leave-within` or the \
+                     deadline",
+                    "this peer may have left with the only copy of some data"
+                );
+            }
+            let why = why_needed.unwrap_or_else(|| {
                 let is_second = self.own.admission().is_some_and(|own| self.is_second_disk(own.raft_id));
                 let cause = if is_second {
                     "the only member that is up may still need it; allow more time"

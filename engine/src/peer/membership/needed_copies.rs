@@ -10,6 +10,7 @@ use crate::limits::LINES_PER_TURN;
 use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::copies::Living;
+use crate::protocol::savepoint::STORE;
 use crate::protocol::state::State;
 use crate::util::collections::VecMap;
 use crate::util::lock::lock;
@@ -83,8 +84,11 @@ impl Shared {
         let node = self.own.state(|s| s.disk(disk).map(|(node, _)| node.clone())).flatten();
         let left_for = node.and_then(|node| self.downtime.away_for(&node, self.own.now()));
         let waits_for_all = left_for.is_none_or(|time| time < COPYING) && !made(Mistake::LeftAfterOneCopy);
-        let is_needed =
-            self.find_needed(disk, waits_for_all).await.is_some() && !made(Mistake::LeftWithLastCopies);
+        // Zero copies can be "enough": with `copies: 0`, or while no member is up.
+        let search = self.find_needed(disk, move |living, line| {
+            !living.have_one(line.copies().1) || (waits_for_all && !living.are_enough(line))
+        });
+        let is_needed = search.await.is_some() && !made(Mistake::LeftWithLastCopies);
         look.unneeded_since = (!is_needed).then_some(thinned);
         is_needed
     }
@@ -93,14 +97,11 @@ impl Shared {
     pub(crate) async fn why_disk_is_needed(&self, node: &NodeId) -> Option<String> {
         let disk = self.own.state(|s| s.members.get(node).map(|member| member.raft_id))??;
         // The caller's deadline has passed, so the search of a large directory is cut short.
-        let actor = timeout(self.own.timing.heartbeat, self.find_needed(disk, false)).await.ok()??;
-        if *node == self.own.node {
-            crate::warn!(
-                %node, %actor,
-                advice = "keep its data directory; to give the copies more time, raise `leave-within` or the deadline",
-                "this peer has left with data of which no remaining peer is known to have a copy"
-            );
-        }
+        let search = self.find_needed(disk, |living, line| {
+            let (_, mut holders) = line.copies();
+            !living.have_one(holders.clone()) && !holders.any(|holder| holder == STORE)
+        });
+        let actor = timeout(self.own.timing.heartbeat, search).await.ok()??;
         let full = lock(&self.disks.full).clone();
         let names = |s: &State| -> Vec<String> {
             s.living()
@@ -119,17 +120,18 @@ impl Shared {
         ))
     }
 
-    /// The first actor that needs its copy on this disk.
-    async fn find_needed(&self, disk: RaftId, waits_for_all: bool) -> Option<ActorId> {
+    /// The first actor that has a copy on this disk, and too few others.
+    async fn find_needed(
+        &self,
+        disk: RaftId,
+        has_too_few: impl Fn(&Living, &PackedEntry<'_>) -> bool,
+    ) -> Option<ActorId> {
         let mut last: Option<ActorId> = None;
         loop {
             let look = self.own.applied()?.read_with_voters(|s, voters| {
                 let living = Living::with_voters(s, voters);
                 let is_needed = |line: &PackedEntry<'_>| {
-                    let (_, holders) = line.copies();
-                    // Zero copies can be "enough": with `copies: 0`, or while no member is up.
-                    holders.clone().any(|holder| holder == disk)
-                        && (!living.have_one(holders) || (waits_for_all && !living.are_enough(line)))
+                    line.copies().1.any(|holder| holder == disk) && has_too_few(&living, line)
                 };
                 let (mut count, mut end) = (0, None);
                 for line in s.actors.on_disk_after(last.as_ref(), disk).take(LINES_PER_TURN) {

@@ -225,8 +225,11 @@ impl RunnerAdapter {
                 }
                 let (lanes, bytes) =
                     (self.lanes.clone(), attempts.iter().map(|ended| ended.bytes).sum::<usize>());
+                let unsaved: Duration = attempts.iter().map(|ended| ended.unsaved).sum();
                 self.start(publish::ended(stage, attempts).map_ok(move |updates| {
-                    lanes.table().pending_bytes -= bytes;
+                    let mut table = lanes.table();
+                    table.pending_bytes -= bytes;
+                    table.pending_time -= unsaved;
                     followed_by(updates, RunnerInput::Published)
                 }));
             }
