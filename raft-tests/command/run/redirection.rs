@@ -16,7 +16,8 @@ impl Desk {
         fs::read_to_string(line_after(COPY_NOTICE, &output)).unwrap()
     }
 
-    fn run_line(&self, line: &str) -> Launcher {
+    /// Gives a shell a line in which `$0` is the command.
+    pub(super) fn run_line(&self, line: &str) -> Launcher {
         let arguments = ["-o", "pipefail", "-c", line, env!("CARGO_BIN_EXE_standin")];
         Launcher::start(self.0.command("bash").args(arguments))
     }
@@ -65,4 +66,21 @@ fn a_job_is_kept_if_its_output_cannot_be_copied() {
     desk.map_with_redirection("", "| tail -n 1").exits(0, &["cannot copy", "resume the job with `> FILE`"]);
     desk.map_with_redirection("--resume", ">results").exits(0, &["3 reused"]);
     assert_eq!((desk.read("results"), desk.kept_jobs()), ("1\n2\n3\n".into(), vec![]));
+}
+
+#[test]
+fn a_job_that_is_kept_for_a_doubt_also_has_a_copy_of_its_output() {
+    let desk = Desk::new();
+    desk.write("input", "");
+    // A task that changes its input causes the doubt.
+    desk.write(
+        "task",
+        r#"if [ "$1" = input ]; then echo >>input; else [ -e fixed ] || exit 1; fi; echo "$1""#,
+    );
+    let start =
+        |rest| desk.run_line(&format!("\"$0\" map --each x=input,b --attempts 1 -- sh task {{x}} {rest}"));
+    start(">results").exits(70, &[]);
+    desk.write("fixed", "");
+    let output = start("| tail -n 1").exits(0, &["has reported a doubt", COPY_NOTICE]);
+    assert_eq!(fs::read_to_string(line_after(COPY_NOTICE, &output)).unwrap(), "input\nb\n");
 }

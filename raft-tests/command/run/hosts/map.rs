@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use super::evidence::signal_launcher;
 use super::{Lab, disconnect};
 use crate::job_process::{Signal, wait_until};
 use crate::run::Launcher;
@@ -474,4 +475,50 @@ fn needs_sshd_a_map_that_continues_without_its_redirection_keeps_its_results() {
     lab.desk.write("fixed", "");
     assert_eq!(lab.desk.continue_into_pipe(&failed), "1\n2\n3\n");
     assert!(lab.desk.kept_jobs().is_empty());
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_map_that_is_kept_for_an_unreachable_host_also_has_a_copy_of_its_output() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = r#"[ "$1" != 2 ] || [ -e "$GATES/fixed" ] || exit 1; echo "$1""#;
+    let failed = lab.map("--each n=1..3 --attempts 1", &["--shell", script]).exits(70, &[]);
+    lab.desk.write("fixed", "");
+    lab.servers[2] = None;
+    assert_eq!(lab.desk.continue_into_pipe(&failed), "1\n2\n3\n");
+    assert_eq!(lab.desk.kept_jobs().len(), 1);
+}
+
+/// Prints its input. The task 40 first waits for the file `go`.
+const LAST_WAITS: &str = r#"[ "$1" != 40 ] || until [ -e "$GATES/go" ]; do sleep 0.1; done; echo "$1""#;
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_second_command_whose_reader_exits_leaves_the_job_running() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let first = lab.map("--each n=1..40", &["--shell", LAST_WAITS]);
+    wait_until("all other results are printed", || first.stdout() == numbers(39));
+    let id = first.output().split_once("its id is ").unwrap().1[..12].to_owned();
+    lab.desk.run_line(&format!("\"$0\" run --attach {id} | true")).exits(1, &["the job continues"]);
+    lab.desk.write("go", "");
+    first.exits_with(0);
+    assert_eq!(first.stdout(), numbers(40));
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_command_that_wakes_after_the_delivery_of_its_job_does_not_advise_a_resume() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let start = || lab.map("--each n=1..40", &["--shell", LAST_WAITS]);
+    let first = start();
+    wait_until("all other results are printed", || first.stdout() == numbers(39));
+    signal_launcher("STOP", &first);
+    disconnect(&first);
+    lab.desk.write("go", "");
+    let second = start();
+    second.exits_with(0);
+    assert_eq!(second.stdout(), numbers(40));
+    signal_launcher("CONT", &first);
+    let output = first.exits(1, &["another command has delivered"]);
+    assert!(!output.contains("--resume"), "{output}");
 }

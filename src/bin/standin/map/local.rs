@@ -300,7 +300,7 @@ pub fn run(
     let mut reason_to_keep = has_doubts.then_some(KEPT_FOR_REDO);
     if let Some(job) = own_job.as_ref().filter(|_| has_succeeded) {
         related::record_success(plan, &job.dir);
-        reason_to_keep = reason_to_keep.or_else(|| runtime.block_on(console.save_output_copy()));
+        reason_to_keep = runtime.block_on(console.save_output_copy()).or(reason_to_keep);
         if let Some(why) = reason_to_keep {
             console.notify(&format!(
                 "the job is kept, because {why}. The same command without --redo or --resume starts a new job. \

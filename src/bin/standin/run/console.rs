@@ -137,7 +137,8 @@ impl Console {
         drop(self.queue.try_send(PrintRequest::Continuation));
     }
 
-    /// Must precede the deletion of a job that has succeeded. Returns a reason to keep it instead.
+    /// Must follow every run that has delivered a finished job, because the user may delete even a kept one. Returns a
+    /// reason to keep the job, which takes precedence over any other.
     pub async fn save_output_copy(&self) -> Option<&'static str> {
         let (answer, is_saved) = oneshot::channel();
         drop(self.wait_for_printer(self.queue.send(PrintRequest::SaveCopy(answer))).await);

@@ -278,11 +278,9 @@ pub async fn run(
     let advice =
         has_failures.then(|| format!("to see the tasks: standin tasks --job {}", quoted(job.path.as_ref())));
     console.summarize(supervisor.summary(&end, advice), None);
-    let mut reason_to_keep = supervisor.reason_to_keep(end == RunEnd::Finished && delivered.is_ok());
-    if reason_to_keep.is_none() {
-        reason_to_keep = console.save_output_copy().await.map(Into::into);
-    }
-    match reason_to_keep {
+    let is_delivered = end == RunEnd::Finished && delivered.is_ok();
+    let unsaved = if is_delivered { console.save_output_copy().await } else { None };
+    match unsaved.map(Into::into).or_else(|| supervisor.reason_to_keep(is_delivered)) {
         None => job.delete().unwrap_or_else(|why| console.notify(&why)),
         Some(_) if job.is_unused() => {}
         // It has no results, and would make `--resume` ambiguous.

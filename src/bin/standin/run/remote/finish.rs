@@ -109,12 +109,12 @@ impl RunFinish<'_> {
         has_doubts: bool,
     ) {
         let (launcher, console) = (self.launcher, &self.launcher.fleet.console);
-        let reason_to_keep = self.supervisor.reason_to_keep(has_all_files);
-        let mut reason_to_keep =
-            reason_to_keep.or_else(|| flaw.or(has_doubts.then_some(KEPT_FOR_REDO)).map(Into::into));
-        if reason_to_keep.is_none() {
-            reason_to_keep = console.save_output_copy().await.map(Into::into);
-        }
+        let needs_copy = self.end == RunEnd::Finished && is_delivered;
+        let unsaved = if needs_copy { console.save_output_copy().await } else { None };
+        let reason_to_keep = unsaved
+            .map(Into::into)
+            .or_else(|| self.supervisor.reason_to_keep(has_all_files))
+            .or_else(|| flaw.or(has_doubts.then_some(KEPT_FOR_REDO)).map(Into::into));
         let cleanup = match launcher.followed.cleanup(&self.end, is_delivered, reason_to_keep.is_none()) {
             RunCleanup::Keep(_) if launcher.start == RunStart::NewJob && !launcher.may_have_data().await => {
                 RunCleanup::Delete

@@ -11,6 +11,7 @@ use crate::map::delivery::Delivery;
 use crate::map::error_log::ErrorLog;
 use crate::map::records::{RecordHeader, ResultRecord};
 use crate::run::files::receive;
+use crate::run::mark::RunPhase;
 use crate::run::plan::{RunPlan, RunStart};
 use crate::run::ssh::{HostScript, SshError, SshSession};
 use crate::run::supervisor::RunEnd;
@@ -146,6 +147,12 @@ impl HostLauncher {
             }
         }
         if has_finished && !delivery.is_complete() {
+            let hosts = self.inspect_reachable().await;
+            if hosts.iter().any(|host| host.mark_of(&self.followed.id).phase == RunPhase::Closed) {
+                return Err(
+                    "another command has delivered or discarded the results, so this one lacks some".into()
+                );
+            }
             let why = "no reachable host has delivered all results. Large output needs the job's processes, so run \
                        its `standin map` command with --resume";
             return Err(why.into());

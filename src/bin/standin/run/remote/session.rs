@@ -460,7 +460,13 @@ impl HostLauncher {
         let (starts, cluster) = (self.followed.starts, ClusterLink::new(self)?);
         let end = tokio::select! {
             end = supervise(&mut supervisor, self, &self.token, &self.fleet.console, std::future::pending) => end,
-            why = records => RunEnd::Aborted(why),
+            why = records => {
+                // It may only have taken a look with `| head`, while another command awaits the output.
+                if self.start == RunStart::Attach && self.followed.role != RunRole::Watcher {
+                    return Err(format!("{why}, so this command has detached; the job continues on the hosts"));
+                }
+                RunEnd::Aborted(why)
+            }
             never = self.drain_outdated(cluster.clone()), if starts && self.start == RunStart::Resume => never,
             never = self.complete_rescue(cluster), if starts && has_rescue => never,
             never = self.fleet.watch_hosts_file() => never,
