@@ -213,6 +213,11 @@ impl ClientCore {
             |frame| ClientAnswer::read(frame).map_err(|e| CallError::unknown(Reason::Codec(e.to_string())));
         let ClientAnswer { outcome, mut host } =
             answer.and_then(read).unwrap_or_else(|why| ClientAnswer { outcome: Err(why), host: None });
+        // After a rollback, the port's address belongs to a process that has not been greeted.
+        let outcome = outcome.map_err(|why| match unsettled.is_some() && is_stamp_unknown(&why) {
+            true => CallError::not_executed(Reason::HostGone),
+            false => why,
+        });
         if !outcome.as_ref().is_err_and(|why| why.outcome == Outcome::Unknown) {
             unsettled.into_iter().for_each(UnsettledCall::settle);
         }
@@ -315,4 +320,9 @@ impl From<CallError> for AttemptError {
 fn is_peer_gone(why: &CallError) -> bool {
     let is_undone = matches!(why.reason, Reason::HostGone | Reason::Panicked(_));
     is_undone && why.outcome == Outcome::Unknown
+}
+
+/// Whether this is how 0.1.2 and earlier releases refuse a call with a stamp.
+fn is_stamp_unknown(why: &CallError) -> bool {
+    why.is_retry_safe() && matches!(&why.reason, Reason::Codec(text) if text.starts_with("malformed frame: "))
 }

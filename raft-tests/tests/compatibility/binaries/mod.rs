@@ -81,6 +81,21 @@ async fn soak_needs_history_five_peers_roll_from_f4bc557_partly_back_and_forward
     roll_partly_back_and_forward_again("f4bc557", 7).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-long"]
+async fn soak_needs_history_a_running_client_follows_a_rollback_to_f4bc557() {
+    let (old, new) = old_and_new("f4bc557");
+    let mut cluster = MixedCluster::start(3, &old).await;
+    let client = cluster.client().await;
+    for binary in [&new, &old] {
+        for at in 0..3 {
+            cluster.restart(at, binary).await;
+        }
+        cluster.read_all_with(&client).await;
+    }
+    cluster.stop_load_and_check().await;
+}
+
 /// Upgrades a cluster of a release that supports levels up to `level`. If that is the newest level, the release neither
 /// blocks finalizing nor is refused afterwards.
 async fn roll_partly_back_and_forward_again(release: &str, level: u64) {

@@ -23,6 +23,7 @@ pub struct Launch {
     pub pem: [String; 3],
     pub data_dir: PathBuf,
     pub listen: SocketAddr,
+    pub client_port: SocketAddr,
     pub contacts: Vec<SocketAddr>,
     pub program: u64,
     /// The number of log entries between two snapshots.
@@ -108,7 +109,7 @@ impl Handler<LedgerEntry> for NumberLedger {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ReadLedger;
+pub struct ReadLedger;
 
 impl Message for ReadLedger {
     const NAME: &'static str = "read";
@@ -121,13 +122,17 @@ impl Handler<ReadLedger> for NumberLedger {
     }
 }
 
-fn ledger(key: &str) -> ActorRef<NumberLedger> {
+pub fn ledger(key: &str) -> ActorRef<NumberLedger> {
     ActorRef::new(key).unwrap()
 }
 
 /// Methods that the releases before the baseline lack. Where the library has them, its own take precedence.
 trait BeforeBaseline: Sized {
     fn program(self, _: u64) -> Self {
+        self
+    }
+
+    fn clients(self, _: SocketAddr) -> Self {
         self
     }
 
@@ -145,6 +150,7 @@ async fn start(launch: Launch) -> Result<Peer, Box<dyn Error>> {
         .identity(Identity::from_pem(chain, key, roots)?)
         .data_dir(launch.data_dir)
         .listen(launch.listen)
+        .clients(launch.client_port)
         .bootstrap(launch.contacts.is_empty())
         .contacts(launch.contacts)
         .program(launch.program)

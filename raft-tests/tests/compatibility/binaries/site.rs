@@ -1,8 +1,10 @@
 //! Peers in processes of different binaries, the load on them, and its checker.
 
 use chaos_process::{NoAnswer, Process, spawn};
+use raft_tests::job_process::reserved_port;
+use standin::Client;
 use standin::id::NodeId;
-use standin::identity::DevAuthority;
+use standin::identity::{DevAuthority, Role};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -10,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::peer::{Launch, NumberLedger, PeerTask, PeerView, TaskOutcome};
+use super::peer::{Launch, NumberLedger, PeerTask, PeerView, ReadLedger, TaskOutcome, ledger};
 
 /// The old libraries are not optimised, and the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -92,6 +94,8 @@ pub struct MixedCluster {
     authority: DevAuthority,
     processes: Vec<Option<PeerProcess>>,
     addrs: Vec<Option<SocketAddr>>,
+    /// Each peer keeps its port for clients when it restarts.
+    client_ports: Vec<SocketAddr>,
     traffic: Arc<Traffic>,
     callers: Vec<JoinHandle<()>>,
     /// The program number of the processes that start from now on.
@@ -110,6 +114,7 @@ impl MixedCluster {
             authority: DevAuthority::create("upgrade").unwrap(),
             processes: vec![None; peers],
             addrs: vec![None; peers],
+            client_ports: (0..peers).map(|_| reserved_port()).collect(),
             traffic: Arc::new(Traffic {
                 entrances: Mutex::new(vec![None; peers]),
                 records: (0..peers).map(|_| Mutex::default()).collect(),
@@ -147,6 +152,7 @@ impl MixedCluster {
             pem: [identity.chain_pem(), identity.key_pem(), identity.roots_pem()].map(str::to_owned),
             data_dir: self.file(at, "data"),
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+            client_port: self.client_ports[at],
             contacts: self.addrs.iter().flatten().copied().collect(),
             program: self.program,
             snapshot_interval: self.snapshot_interval,
@@ -214,6 +220,21 @@ impl MixedCluster {
     pub async fn roll(&mut self, at: usize, binary: &Path) {
         self.perform(at, PeerTask::Drain).await.unwrap();
         self.restart(at, binary).await;
+    }
+
+    pub async fn client(&self) -> Client {
+        let (name, expiry) =
+            (NodeId::new("shop").unwrap(), UNIX_EPOCH + Duration::from_hours(24 * 365 * 100));
+        let identity = self.authority.issue_as(Role::Client, &name, UNIX_EPOCH, expiry).unwrap();
+        Client::connect(identity, self.client_ports.clone()).await.unwrap()
+    }
+
+    /// Reads every ledger often enough for the client to connect to its host.
+    pub async fn read_all_with(&self, client: &Client) {
+        for at in (0..self.client_ports.len()).cycle().take(30) {
+            client.ask_within(&ledger(&key(at)), ReadLedger, TIMEOUT).await.unwrap();
+            sleep(POLL).await;
+        }
     }
 
     /// What the peer's newest process has logged.
