@@ -520,3 +520,23 @@ fn a_creation_that_was_held_up_at_one_peer_does_not_bring_back_what_was_stopped_
         });
     }
 }
+
+#[test]
+fn a_drain_waits_for_the_admission_of_the_only_contact() {
+    on_simulated_ground(async {
+        let mut cluster = start(5, open).await;
+        cluster.kill(4);
+        cluster.replace_unjoined(4).await.unwrap();
+        cluster.isolate(4);
+        let contacts = vec![cluster.peer(4).client_addr().unwrap()];
+        let ann =
+            cluster.client_at(cluster.outsider(Role::Operator, "ann").unwrap(), contacts).await.unwrap();
+        assert_eq!(cluster.peer(4).status().incarnation, None);
+        let heal = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            cluster.heal_all();
+        };
+        let leaving = cluster.node(3);
+        assert_eq!(tokio::join!(ann.drain(&leaving, PATIENCE), heal).0, Ok(()));
+    });
+}

@@ -2,13 +2,16 @@
 
 use standin::id::NodeId;
 use standin::identity::{DevAuthority, Identity};
-use standin::testing::Cluster;
+use standin::testing::{Cluster, World};
 use standin::{Event, Peer, PhaseStatus};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use crate::job_process::reserved_port;
-use crate::support::{PATIENCE, add, cluster, counter, counters, event, on_either_ground, sum, until};
+use crate::support::log::Log;
+use crate::support::{
+    PATIENCE, add, cluster, counter, counters, event, on_either_ground, on_simulated_ground, sum, until,
+};
 
 /// What `Cluster::start` promises, which is for real parts.
 #[tokio::test(flavor = "multi_thread")]
@@ -154,4 +157,18 @@ async fn a_killed_peer_leaves_its_port() {
     cluster.replace_at_same_address(1).await.unwrap();
     assert_eq!(add(&cluster, 0, &name, 1).await, 2);
     cluster.shutdown().await;
+}
+
+#[test]
+fn a_peer_does_not_mistake_its_own_slow_admission_for_another_process() {
+    on_simulated_ground(async {
+        let world = World::new(1).with_sync(Duration::from_millis(300));
+        let mut cluster = Cluster::simulated(world, 5, |peer| peer).await.unwrap();
+        let (log, _guard) = Log::begin_at("warn");
+        for at in 0..5 {
+            cluster.leave(at).await.unwrap();
+            cluster.restart(at).await.unwrap();
+        }
+        assert_eq!(log.take().iter().find(|line| line.contains("another process has this node id")), None);
+    });
 }

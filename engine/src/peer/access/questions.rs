@@ -231,6 +231,10 @@ impl Shared {
         within: Duration,
         by: &NodeId,
     ) -> Result<(), CallError> {
+        if self.own.admission().is_none() {
+            // It may not know the members yet. The client then retries, and prefers another peer.
+            return Err(CallError::not_executed(Reason::HostGone));
+        }
         let end = moment(within);
         self.check_members(std::slice::from_ref(node)).await?;
         let member = self.own.state(|s| s.members.get(node).map(|m| (m.incarnation, m.standing))).flatten();

@@ -155,7 +155,8 @@ impl Shared {
                     return first; // it asked in two ways at once
                 }
                 let retry_after_ms = millis(retry_after).saturating_add(1);
-                Some(match member {
+                // If the member is not up, the wait is for an admission in progress, probably of this very process.
+                Some(match member.filter(|m| m.standing == Standing::Up) {
                     Some(m) => JoinAnswer::InUse {
                         addr: m.addr,
                         incarnation: m.incarnation,
