@@ -110,7 +110,10 @@ impl ClusterRoute {
                 Ok(connection) => Ok(connection),
                 Err(error) => relayed.await.ok_or(error),
             },
-            Some(connection) = &mut relayed => Ok(connection),
+            connected = &mut relayed => match connected {
+                Some(connection) => Ok(connection),
+                None => direct.await,
+            },
         }
     }
 }

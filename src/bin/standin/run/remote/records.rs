@@ -146,13 +146,12 @@ impl HostLauncher {
                 Err(why) => self.fleet.notify(slot, &format!("cannot deliver the results: {why}")),
             }
         }
-        if has_finished && !delivery.is_complete() {
-            let hosts = self.inspect_reachable().await;
-            if hosts.iter().any(|host| host.mark_of(&self.followed.id).phase == RunPhase::Closed) {
-                return Err(
-                    "another command has delivered or discarded the results, so this one lacks some".into()
-                );
-            }
+        if !delivery.is_complete() && self.has_successor().await {
+            // That command may have written the same file, which the remaining output would damage.
+            let why =
+                "another command has delivered, resumed or discarded the job, so this one lacks some results";
+            return if has_finished { Err(why.into()) } else { Ok(()) };
+        } else if has_finished && !delivery.is_complete() {
             let why = "no reachable host has delivered all results. Large output needs the job's processes, so run \
                        its `standin map` command with --resume";
             return Err(why.into());
@@ -161,6 +160,14 @@ impl HostLauncher {
         delivery.finish().await?;
         entry.inspect(|dir| delivery.record_end(dir));
         Ok(())
+    }
+
+    /// Whether another command has resumed or deleted the job.
+    async fn has_successor(&self) -> bool {
+        let (followed, hosts) = (&self.followed, self.inspect_reachable().await);
+        hosts.iter().any(|host| {
+            followed.is_superseded_on(host) || host.mark_of(&followed.id).phase == RunPhase::Closed
+        })
     }
 
     /// The outer error is about this machine, and the inner one about the host.
