@@ -9,9 +9,9 @@ use crate::scheduler::Worker;
 use crate::scheduler::cluster::Presence;
 use crate::scheduler::history::{CrashRecord, DeathEvidence};
 use crate::scheduler::stage::{Offer, Stage, TaskHolder};
-use crate::scheduler::{Notice, Scheduler, Step, TaskSet};
+use crate::scheduler::{Notice, Scheduler, Step, TICK, TaskSet};
 
-/// A living process loses its tasks if it does not report for this long.
+/// A living process loses its tasks if it does not report for this long after its last reply.
 const TASK_LEASE: Duration = Duration::from_secs(30);
 /// The time in which a lost process may restart or turn out to be alive, and in which other deaths may excuse a task.
 const EVIDENCE_WAIT: Duration = Duration::from_secs(30);
@@ -65,8 +65,13 @@ impl Scheduler {
         loads: &BTreeMap<Incarnation, u32>,
         step: &mut Step<'_>,
     ) {
-        let silence = |heard_at| step.now.since(self.resumed_at.max(heard_at));
-        stage.offers.retain(|_, offer| silence(offer.heard_at) < TASK_LEASE);
+        stage.offers.retain(|_, offer| {
+            // A change is timed when its handler ends, so slightly after the report was heard.
+            if step.now.since(offer.heard_at) < step.unsaved_for + TICK {
+                offer.answered_at = step.now;
+            }
+            step.now.since(self.resumed_at.max(offer.answered_at)) < TASK_LEASE
+        });
         for process in Vec::from_iter(stage.holders.keys().copied()) {
             let is_silent =
                 !stage.offers.contains_key(&process) && step.now.since(self.resumed_at) >= TASK_LEASE;

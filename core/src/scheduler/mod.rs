@@ -78,6 +78,8 @@ pub struct Worker {
 /// The environment and the effects of one input.
 pub struct Step<'a> {
     pub now: Mono,
+    /// The age of the oldest change that is not durable. The replies to later reports may still be held.
+    pub unsaved_for: Duration,
     pub cluster: &'a MemberViews,
     /// Whether the value store has the archive of the stage with this key.
     pub is_archived: &'a dyn Fn(&str) -> bool,
@@ -88,7 +90,14 @@ pub struct Step<'a> {
 
 impl<'a> Step<'a> {
     pub fn new(now: Mono, cluster: &'a MemberViews, is_archived: &'a dyn Fn(&str) -> bool) -> Self {
-        Self { now, cluster, is_archived, needs_checkpoint: false, notices: vec![] }
+        Self {
+            now,
+            unsaved_for: Duration::ZERO,
+            cluster,
+            is_archived,
+            needs_checkpoint: false,
+            notices: vec![],
+        }
     }
 }
 
@@ -400,6 +409,7 @@ impl Scheduler {
                 node: node.clone(),
                 sequence,
                 heard_at: step.now,
+                answered_at: step.now,
                 demand,
                 is_closing: extension.is_closing,
                 is_stuck: extension.is_stuck,

@@ -134,6 +134,8 @@ pub(super) struct Offer {
     pub(super) node: NodeId,
     pub(super) sequence: u64,
     pub(super) heard_at: Mono,
+    /// Until then, the reply may have waited for a checkpoint, and the process could not report again.
+    pub(super) answered_at: Mono,
     pub(super) demand: TaskDemand,
     pub(super) is_closing: bool,
     pub(super) is_stuck: bool,

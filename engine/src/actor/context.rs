@@ -89,6 +89,11 @@ impl<A: Actor> Context<A> {
         self.core.activation.epoch
     }
 
+    /// The age of the oldest change that is not durable, for a kind with periodic checkpoints.
+    pub(crate) fn unsaved_for(&self) -> Duration {
+        self.core.activation.unsaved_for()
+    }
+
     /// Requests a checkpoint after this handler returns. This method does not wait, but the handler's reply is held
     /// until the checkpoint is durable. A caller that receives the reply therefore knows that no failure can roll back
     /// the message's effect.

@@ -258,6 +258,9 @@ impl SchedulerActor {
         scheduler.keeps_values_on_disk =
             scheduler.keeps_values_on_disk || peer.job_host().keeps_values_on_disk();
         let mut step = Step::new(now, cluster, &is_archived);
+        if is_tick {
+            step.unsaved_for = ctx.unsaved_for();
+        }
         input(scheduler, &mut step);
         activation.readers.retain(|(read, caller, since)| {
             let is_due = now.since(*since) >= LONGEST_WAIT;

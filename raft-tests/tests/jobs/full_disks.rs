@@ -1,5 +1,6 @@
 //! Disks that have too little space for a job's values.
 
+use futures_util::FutureExt;
 use serde_bytes::ByteBuf;
 use standin::Placement;
 use standin::actor::Copies;
@@ -7,6 +8,8 @@ use standin::job::{self, Job, JobError};
 use standin::report::BlockerKind;
 use standin::store::MemoryStore;
 use standin::testing::{Cluster, Supervisor, World};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -161,5 +164,31 @@ fn a_peer_that_is_left_alone_keeps_the_dead_member_with_the_last_copy() {
         cluster.restart(2).await.unwrap();
         cluster.replace(1).await.unwrap();
         assert_eq!(cluster.peer(0).ask(&name, Add(0)).await, Ok(7));
+    });
+}
+
+#[test]
+fn a_process_keeps_its_tasks_while_the_scheduler_cannot_store_their_report() {
+    on_simulated_ground(async {
+        let (cluster, disks) = three_machines(&World::new(3), Copies::Majority).await;
+        let starts = Arc::new(AtomicU64::new(0));
+        let counted = starts.clone();
+        let mut job = Supervisor::start(cluster, move |_, peer| {
+            let starts = counted.clone();
+            async move {
+                let job = Job::on(peer).await?;
+                let stage = job.run_async("sleep", 0..9_u64, move |n, _| {
+                    starts.fetch_add(1, Ordering::Relaxed);
+                    sleep(Duration::from_secs(if n % 3 == 0 { 10 } else { 150 })).map(Ok)
+                });
+                Ok::<_, JobError>(stage.concurrency(3).await?.len())
+            }
+        });
+        sleep(Duration::from_secs(5)).await;
+        disks.iter().for_each(|disk| disk.set_short_of_room(true));
+        sleep(Duration::from_secs(70)).await;
+        disks.iter().for_each(|disk| disk.set_short_of_room(false));
+        assert_eq!(job.outcome(0).await.unwrap().unwrap().unwrap(), 9);
+        assert_eq!(starts.load(Ordering::Relaxed), 9);
     });
 }
