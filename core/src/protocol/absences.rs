@@ -49,6 +49,12 @@ fn absence_timeout(voters: usize, living: usize, absences: &[Duration]) -> Durat
 }
 
 impl State {
+    /// Whether a learner may get a vote. One that is leaving may stop at its deadline, before it is rid of that vote.
+    pub fn may_gain_vote(&self, disk: RaftId) -> bool {
+        let stays = |member: &Member| !self.extension.draining.contains(&member.incarnation);
+        self.disk(disk).is_none_or(|(_, member)| stays(member)) || !self.living().any(|(_, m)| stays(m))
+    }
+
     /// The members that may vote. A voter that has left is among them if the voters that are up are a majority
     /// without it. Otherwise the cluster can only continue by taking its vote.
     pub fn voting_members(

@@ -109,7 +109,7 @@ pub struct Situation<'a> {
     pub members: &'a VecMap<NodeId, VotingMember>,
     /// The configuration in effect.
     pub config: &'a Config,
-    /// Learners that have what the leader had a moment ago.
+    /// Learners that may gain a vote, and have what the leader had a moment ago.
     pub caught_up: &'a BTreeSet<RaftId>,
     /// This leader's own disk. It is not voted out only to spread zones.
     pub leader: RaftId,

@@ -347,3 +347,25 @@ fn an_absent_home_is_forgotten_after_a_day_unless_an_actor_waits_for_it() {
         cluster.check_invariants().await.unwrap();
     });
 }
+
+#[test]
+fn a_free_vote_goes_to_a_learner_that_stays() {
+    for departing in [3, 4] {
+        on_simulated_ground(async {
+            let mut cluster = start(3, |peer| counters(peer).max_voters(3)).await;
+            for _ in 0..2 {
+                cluster.add().await.unwrap();
+            }
+            let busy = counter(&cluster, departing, "busy", 1).await;
+            cluster.peer(departing).tell(&busy, AddSlowly(1, 20_000)).await.unwrap();
+            let leaving = leave_after(&cluster, departing, ms(10));
+            sleep(ms(1000)).await;
+            cluster.drain(2).await.unwrap();
+            sleep(ms(3000)).await;
+            let members = cluster.peer(0).report().members;
+            let voters = Vec::from_iter((0..5).filter(|at| members[&cluster.node(*at)].votes));
+            assert!(!leaving.is_finished());
+            assert_eq!(voters, [0, 1, 7 - departing]);
+        });
+    }
+}

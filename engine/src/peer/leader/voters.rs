@@ -82,6 +82,7 @@ impl VoterDuty {
             .iter()
             .filter(|(id, matched)| config.learners.contains(id) && **matched >= committed.saturating_sub(16))
             .map(|(id, _)| *id)
+            .filter(|id| consensus.applied().read(|s| s.may_gain_vote(*id)))
             .collect();
         let situation = Situation {
             members: &members,
