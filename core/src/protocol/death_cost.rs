@@ -10,7 +10,6 @@ use crate::id::{ActorId, Incarnation, NodeId, RaftId};
 use crate::protocol::copies::Living;
 use crate::protocol::packed_entry::PackedEntry;
 use crate::protocol::quorum_probe::Voters;
-use crate::protocol::savepoint::STORE;
 use crate::protocol::state::{Standing, State};
 use crate::report::{ActorCounts, DeathCost};
 use crate::util::collections::{CollectMap, VecMap};
@@ -128,7 +127,7 @@ impl<'a> Machines<'a> {
             was_there |= is_gone(holder);
             is_left |= !is_gone(holder) && self.is_up(holder);
         }
-        if was_there && !is_left && !is_in_store(line) {
+        if was_there && !is_left && !line.is_in_store() {
             return Fate::Lost;
         }
         let Some(machine) = place.filter(|place| is_gone(*place)).and_then(|place| self.all.get(place))
@@ -160,11 +159,6 @@ impl<'a> Machines<'a> {
         });
         if goes_on { Fate::Moves(after) } else { Fate::Waits }
     }
-}
-
-/// Whether the savepoint from which the cluster was restored still has an actor's current checkpoint.
-fn is_in_store(line: &PackedEntry<'_>) -> bool {
-    line.copies().1.any(|disk| disk == STORE)
 }
 
 /// Whether anybody would miss an actor who has not lost it already.
@@ -234,7 +228,7 @@ impl DirectorySurvey {
                     actors.waiting += 1;
                     if state.unable_to_restore(&line).is_some() {
                         actors.unreadable += 1;
-                    } else if is_in_store(&line) && !living.have_one(line.copies().1) {
+                    } else if line.is_in_store() && !living.have_one(line.copies().1) {
                         actors.downloading += 1;
                     }
                 }
@@ -247,7 +241,7 @@ impl DirectorySurvey {
                 return;
             }
             let copies = machines.holders(&line).filter(|at| machines.is_up(*at)).count();
-            if copies > 0 && !is_in_store(&line) {
+            if copies > 0 && !line.is_in_store() {
                 *fewest_copies = Some(fewest_copies.map_or(copies, |fewest| fewest.min(copies)));
             }
             // Where there are two, no single death takes both.

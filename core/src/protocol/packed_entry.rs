@@ -283,6 +283,11 @@ impl<'a> PackedEntry<'a> {
         self.flags & SAVED == 0
     }
 
+    /// Whether the savepoint from which the cluster was restored still has its newest checkpoint.
+    pub fn is_in_store(&self) -> bool {
+        self.copies().1.any(|disk| disk == crate::protocol::savepoint::STORE)
+    }
+
     /// How many copies its newest checkpoint should have besides the host's own, and the disks that hold one.
     pub fn copies(&self) -> (u8, impl Iterator<Item = RaftId> + Clone + use<'a>) {
         let mut reader = PackedReader(self.rest);

@@ -161,8 +161,7 @@ impl RepairView {
     }
 
     fn is_download(&self, line: &PackedEntry<'_>) -> bool {
-        let (_, mut holders) = line.copies();
-        !self.living.have_one(holders.clone()) && holders.any(|disk| disk == STORE)
+        !self.living.have_one(line.copies().1) && line.is_in_store()
     }
 
     fn rank(&self, line: &PackedEntry<'_>, is_urgent: bool) -> RepairRank {
@@ -172,7 +171,7 @@ impl RepairView {
         let holders = || line.copies().1;
         let has_source =
             self.living.have_one(holders()) || holders().any(|disk| self.left.get(&disk) == Some(&true));
-        let exposure = match holders().any(|disk| disk == STORE) {
+        let exposure = match line.is_in_store() {
             true if is_urgent && !has_source => Exposure::AtRisk,
             true => Exposure::Saved,
             false if has_source => Exposure::AtRisk,

@@ -93,10 +93,10 @@ impl SavepointCut {
     pub fn uploaders(&self) -> Result<BTreeSet<Incarnation>, String> {
         let mut all = BTreeSet::new();
         for line in self.state.actors.iter().filter(|line| !line.is_unborn() && !line.stopping()) {
-            let (copies, mut holders) = line.copies();
+            let (copies, _) = line.copies();
             match self.uploader(&line) {
                 Some(process) => drop(all.insert(process)),
-                None if holders.any(|disk| disk == STORE) => {
+                None if line.is_in_store() => {
                     if !self.state.saves_before_download() {
                         return Err(format!("{} {NOT_DOWNLOADED}", line.id()));
                     }
@@ -113,9 +113,11 @@ impl SavepointCut {
 
     /// The checkpoints that no member can upload, because they have yet to be downloaded.
     pub fn undownloaded(&self) -> impl Iterator<Item = (ActorId, [u8; 32])> {
-        let waiting = self.state.actors.on_disk_after(None, STORE).filter(|line| {
-            !line.stopping() && line.copies().1.any(|disk| disk == STORE) && self.uploader(line).is_none()
-        });
+        let waiting = self
+            .state
+            .actors
+            .on_disk_after(None, STORE)
+            .filter(|line| !line.stopping() && line.is_in_store() && self.uploader(line).is_none());
         waiting.filter_map(|line| Some((line.id(), line.checkpoint()?.1.digest)))
     }
 
@@ -171,8 +173,9 @@ impl State {
         })
     }
 
-    /// The obstacle to savepoints, or else why the last attempt failed.
+    /// The obstacle to savepoints, or else why the last attempt failed. A peer without the log knows of neither.
     pub fn savepoint_problem(&self, settings: &str) -> Option<String> {
+        self.cluster.as_ref()?;
         let failure = self.extension.savepoints.failure.as_ref();
         self.savepoint_obstacle(settings).or_else(|| failure.map(|(_, why)| why.clone()))
     }
@@ -191,9 +194,7 @@ impl State {
     fn needs_origin(&self) -> bool {
         let living = Living::of(self);
         let is_needed = |line: PackedEntry<'_>| {
-            let (_, mut holders) = line.copies();
-            (!living.have_one(holders.clone()) || !living.are_enough(&line))
-                && holders.any(|disk| disk == STORE)
+            (!living.have_one(line.copies().1) || !living.are_enough(&line)) && line.is_in_store()
         };
         self.extension.savepoints.origin.is_some()
             && self.saves_before_download()

@@ -140,6 +140,11 @@ fn unborn_and_stopping_actors_and_unreachable_ones_without_copies_are_left_out()
 }
 
 #[test]
+fn a_peer_without_the_log_does_not_ask_to_finalize() {
+    assert_eq!(State::default().savepoint_problem(SETTINGS), None);
+}
+
+#[test]
 fn the_obstacle_names_a_member_with_other_settings_before_it_asks_to_finalize() {
     let mut state = cluster(&[]);
     state.members.get_mut(&node("e")).unwrap().labels.clear();

@@ -111,6 +111,9 @@ impl Report {
             _ if self.members.is_empty() => {
                 Some(format!("{node} is not a member of a cluster yet{}.", self.cause()))
             }
+            _ if self.those(|m| matches!(m.state, MemberState::Up | MemberState::Down)).is_empty() => {
+                Some(format!("All members are leaving or have left{}.", self.cause()))
+            }
             PhaseStatus::Joining | PhaseStatus::Member => None,
         }
     }
@@ -390,6 +393,14 @@ mod tests {
             "The cluster has no majority, so nothing can be committed and no actor runs. If the missing disks are \
              lost, `standin rescue` can rebuild the cluster from the remaining disks."
         );
+    }
+
+    #[test]
+    fn a_cluster_that_shuts_down_has_lost_nothing_unless_a_member_is_down() {
+        let say =
+            |last| report(None, &[("w1", MemberState::Left, false, 0), ("w2", last, true, 0)]).headline();
+        assert_eq!(say(MemberState::Draining), "All members are leaving or have left.");
+        assert!(say(DOWN).starts_with("The cluster has no majority"));
     }
 
     #[test]

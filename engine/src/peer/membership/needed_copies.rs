@@ -10,7 +10,6 @@ use crate::limits::LINES_PER_TURN;
 use crate::peer::shared::Shared;
 use crate::protocol::actor_table::PackedEntry;
 use crate::protocol::copies::Living;
-use crate::protocol::savepoint::STORE;
 use crate::protocol::state::State;
 use crate::util::collections::VecMap;
 use crate::util::lock::lock;
@@ -97,10 +96,8 @@ impl Shared {
     pub(crate) async fn why_disk_is_needed(&self, node: &NodeId) -> Option<String> {
         let disk = self.own.state(|s| s.members.get(node).map(|member| member.raft_id))??;
         // The caller's deadline has passed, so the search of a large directory is cut short.
-        let search = self.find_needed(disk, |living, line| {
-            let (_, mut holders) = line.copies();
-            !living.have_one(holders.clone()) && !holders.any(|holder| holder == STORE)
-        });
+        let search =
+            self.find_needed(disk, |living, line| !living.have_one(line.copies().1) && !line.is_in_store());
         let actor = timeout(self.own.timing.heartbeat, search).await.ok()??;
         let full = lock(&self.disks.full).clone();
         let names = |s: &State| -> Vec<String> {
