@@ -7,6 +7,14 @@ use crate::job_process::Signal;
 
 const COPY_NOTICE: &str = "is kept for a week in ";
 
+/// The only copy in the directory that a refused command has named.
+pub(super) fn erased_result(refusal: &str) -> String {
+    let copies =
+        Vec::from_iter(fs::read_dir(line_after("look for its copy in ", refusal)).unwrap().flatten());
+    assert_eq!(copies.len(), 1);
+    fs::read_to_string(copies[0].path()).unwrap()
+}
+
 impl Desk {
     /// Gives a shell the command that an earlier run has printed, followed by `| tail -n 1`. Returns the copy of the
     /// standard output that the run names.
@@ -54,7 +62,16 @@ fn only_a_map_that_continues_warns_that_it_appends_to_earlier_output() {
     desk.write("fixed", "");
     start().exits(0, &[warning]);
     assert_eq!(desk.read("results"), "unrelated\n1\n3\n1\n2\n3\n");
-    assert!(!desk.path(".local/state/standin-output").exists());
+}
+
+#[test]
+fn a_resume_that_is_repeated_after_its_success_names_the_copy_of_the_erased_result() {
+    let desk = Desk::new();
+    desk.map_with_redirection("", ">results").exits(70, &[]);
+    desk.write("fixed", "");
+    let resume = || desk.map_with_redirection("--resume", ">results");
+    assert!(!resume().exits(0, &[]).contains(COPY_NOTICE));
+    assert_eq!(erased_result(&resume().exits(1, &[])), "1\n2\n3\n");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::run::Launcher;
 use crate::run::map::COUNTING;
 use crate::run::map::edits::PRINTING;
 use crate::run::map::large_output::{NUMBERS, numbers};
+use crate::run::redirection::erased_result;
 
 impl Lab {
     pub(super) fn map(&self, options: &str, command: &[&str]) -> Launcher {
@@ -464,6 +465,18 @@ fn soak_needs_sshd_a_large_file_arrives_whole_although_its_transfer_is_interrupt
     run.exits_with(0);
     assert!(fs::read(lab.desk.path("o/large")).unwrap() == fs::read(lab.desk.path("expected")).unwrap());
     lab.desk.assert_tidy();
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_resume_of_a_delivered_map_names_the_copy_of_the_erased_result() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let hosts = format!("--hosts hosts -F ssh-config --port {}", lab.port);
+    let start = |options| {
+        lab.desk.run_line(&format!("\"$0\" map {hosts} --each n=1..3 {options} -- echo {{n}} >results"))
+    };
+    start("").exits_with(0);
+    assert_eq!(erased_result(&start("--resume").exits(1, &["hold no job"])), "1\n2\n3\n");
 }
 
 #[test]

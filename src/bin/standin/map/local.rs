@@ -240,7 +240,7 @@ pub fn run(
             settings = own_settings(job, plan, &resolved)?;
             related::record(plan, &job.dir, !is_store(&job.dir));
             if is_store(&job.dir) {
-                console.note_continuation();
+                console.begin_output_copy(true);
             }
         }
         settings.redo.clone_from(&redo);
@@ -273,6 +273,9 @@ pub fn run(
     let runtime = machine::runtime()?;
     let result = runtime.block_on(work);
     let status = result.as_ref().map_or_else(|error| error.report(console), |()| 0);
+    if launch.resume && own_job.is_none() && status != 0 {
+        console.mention_output_copies();
+    }
     let (outcome, reason) = match result {
         Ok(()) => (Some("the job has finished"), None),
         Err(MapError::Job(JobError::Failed(why))) => (Some("the job has failed"), Some(why)),

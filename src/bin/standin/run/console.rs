@@ -48,8 +48,10 @@ enum PrintRequest {
     /// A line of this process's own log. The sender is dropped once it has been printed.
     OwnLog(String, oneshot::Sender<()>),
     Facts(ClusterFacts),
-    /// The run continues a job.
-    Continuation,
+    BeginCopy {
+        is_continuation: bool,
+    },
+    MentionCopies,
     /// The answer says whether all standard output is in a file, if it has to be.
     SaveCopy(oneshot::Sender<bool>),
     /// It may have the reason why the job has failed.
@@ -132,9 +134,14 @@ impl Console {
         });
     }
 
-    /// Must precede the output of a run that continues a job.
-    pub fn note_continuation(&self) {
-        drop(self.queue.try_send(PrintRequest::Continuation));
+    /// Must precede the output of a run on hosts, and of one that continues a job.
+    pub fn begin_output_copy(&self, is_continuation: bool) {
+        drop(self.queue.try_send(PrintRequest::BeginCopy { is_continuation }));
+    }
+
+    /// For a command that could not continue a job, which may have been delivered already.
+    pub fn mention_output_copies(&self) {
+        drop(self.queue.try_send(PrintRequest::MentionCopies));
     }
 
     /// Must follow every run that has delivered a finished job, because the user may delete even a kept one. Returns a

@@ -201,7 +201,7 @@ async fn open_job(
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
-        console.note_continuation();
+        console.begin_output_copy(true);
         if replaces_recovery {
             console.notify(
                 "that job has this token and savepoint location; to use only what the location holds, first remove \

@@ -243,6 +243,9 @@ impl RunArguments {
                 Ok(RunEnd::Aborted(why)) => console.notify(&format!("the job cannot run: {why}")),
                 Err(why) => console.notify(why),
             }
+            if end.is_err() && (self.resume || self.remote.attach.is_some()) {
+                console.mention_output_copies();
+            }
             let limit = if matches!(end, Ok(RunEnd::Interrupted(_))) { FLUSH_TIMEOUT } else { Duration::MAX };
             tokio::select! {
                 flushed = timeout(limit, console.flush()) => flushed.unwrap_or(Ok(()))?,

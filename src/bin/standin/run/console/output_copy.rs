@@ -1,7 +1,7 @@
-//! A run that continues a job deletes it only if its standard output is in a file.
+//! Keeps a copy of the standard output of each run whose job another command may ask for after its deletion.
 //!
-//! The printed command that continues a job lacks the user's `> FILE`. It cannot have the redirection, because a shell
-//! empties the file even if the command is then refused. So output for a terminal or pipe is also copied to a file.
+//! The printed command that continues a job lacks the user's `> FILE`, and a shell that is given one empties the file
+//! even if the command is then refused. So neither a terminal nor a file is a safe place for the only result.
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
@@ -11,12 +11,22 @@ use std::time::Duration;
 use rustix::fs::{OFlags, fcntl_getfl};
 
 use crate::access::{time_prefix, wall_clock};
-use crate::run::create_private;
+use crate::run::{create_private, default_parent};
 use crate::screen::size;
 
 const LIFETIME: Duration = Duration::from_hours(7 * 24);
-/// The limit for all copies together.
+/// The limit for all copies together. Those that are only a precaution leave half of it to the others.
 const MAX_BYTES: u64 = 2_000_000_000;
+
+pub(super) fn directory() -> PathBuf {
+    default_parent().with_file_name("standin-output")
+}
+
+/// The directory of the copies, if it has one that a redirection to this file may have erased.
+pub(super) fn may_restore(stdout: &File) -> Option<PathBuf> {
+    let is_empty = stdout.metadata().is_ok_and(|file| file.is_file() && file.len() == 0);
+    is_empty.then(directory).filter(|dir| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some()))
+}
 
 /// Whether this appends to a file that may have an earlier run's output.
 pub(super) fn appends_to_earlier_output(stdout: &File) -> bool {
@@ -33,34 +43,36 @@ struct UnsavedCopy {
 
 pub(super) struct OutputCopy {
     dir: PathBuf,
+    /// Whether the user may have no other. Otherwise the copy is a precaution, which is made and missed silently.
+    is_needed: bool,
     /// It is `None` until there is output.
     unsaved: Option<io::Result<UnsavedCopy>>,
 }
 
 impl OutputCopy {
-    /// A regular file needs no copy.
-    pub(super) fn of(stdout: &File, dir: PathBuf) -> Option<Self> {
+    pub(super) fn of(stdout: &File, is_continuation: bool, dir: PathBuf) -> Self {
         let is_file = stdout.metadata().is_ok_and(|file| file.is_file());
-        (!is_file).then_some(Self { dir, unsaved: None })
+        Self { dir, is_needed: is_continuation && !is_file, unsaved: None }
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
-        let unsaved = self.unsaved.take().unwrap_or_else(|| UnsavedCopy::create(&self.dir));
+        let limit = if self.is_needed { MAX_BYTES } else { MAX_BYTES / 2 };
+        let unsaved = self.unsaved.take().unwrap_or_else(|| UnsavedCopy::create(&self.dir, limit));
         self.unsaved = Some(unsaved.and_then(|copy| copy.append(bytes)));
     }
 
-    /// Makes the copy durable, and returns its path unless there was no output.
+    /// Makes the copy durable, and returns its path if it is needed and there was output.
     pub(super) fn save(self) -> Result<Option<PathBuf>, String> {
         let saved = self.unsaved.map(|copy| copy?.save(&self.dir)).transpose();
+        let saved = if self.is_needed { saved } else { Ok(None) };
         saved.map_err(|e| format!("cannot copy the standard output to {}: {e}", self.dir.display()))
     }
 }
 
 impl UnsavedCopy {
     /// Also deletes the expired copies.
-    fn create(dir: &Path) -> io::Result<Self> {
+    fn create(dir: &Path, mut room: u64) -> io::Result<Self> {
         create_private(dir)?;
-        let mut room = MAX_BYTES;
         for entry in fs::read_dir(dir)?.flatten() {
             let Ok(older) = entry.metadata() else { continue };
             if wall_clock().duration_since(older.modified()?).is_ok_and(|age| age > LIFETIME) {
@@ -93,7 +105,7 @@ mod tests {
     use super::*;
 
     fn copy_of(pieces: &[&str], dir: &Path) -> OutputCopy {
-        let mut copy = OutputCopy::of(&File::open("/dev/null").unwrap(), dir.into()).unwrap();
+        let mut copy = OutputCopy::of(&File::open("/dev/null").unwrap(), true, dir.into());
         pieces.iter().for_each(|piece| copy.write(piece.as_bytes()));
         copy
     }
@@ -106,6 +118,19 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
         let path = copy_of(&["ab", "cd"], dir.path()).save().unwrap().unwrap();
         assert_eq!(fs::read(path).unwrap(), b"abcd");
+    }
+
+    #[test]
+    fn a_precaution_neither_fails_nor_takes_the_room_of_a_needed_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join("older")).unwrap().set_len(MAX_BYTES / 2 - 3).unwrap();
+        for _ in 0..2 {
+            let mut copy = OutputCopy::of(&tempfile::tempfile().unwrap(), true, dir.path().into());
+            copy.write(b"ab");
+            assert_eq!(copy.save(), Ok(None));
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+        }
+        assert!(copy_of(&["ab"], dir.path()).save().unwrap().is_some());
     }
 
     #[test]

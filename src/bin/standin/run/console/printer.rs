@@ -10,11 +10,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::output_copy::{OutputCopy, appends_to_earlier_output};
+use super::output_copy::{self, OutputCopy, appends_to_earlier_output};
 use super::repeats::{ErrorSource, RepeatFilter};
 use super::{PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
 use crate::reporter::Reporter;
-use crate::run::default_parent;
 use crate::screen::plain;
 
 /// Without a terminal, the progress is printed at most this often.
@@ -50,7 +49,8 @@ impl Printer {
             match request {
                 PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
                 PrintRequest::Notice(text) => self.notify(&text),
-                PrintRequest::Continuation => self.protect_output(),
+                PrintRequest::BeginCopy { is_continuation } => self.begin_copy(is_continuation),
+                PrintRequest::MentionCopies => self.mention_copies(),
                 PrintRequest::SaveCopy(answer) => _ = answer.send(self.save_copy()),
                 PrintRequest::OwnLog(line, _printed) => {
                     let text = self.reporter.log_line("", &line, Instant::now()).unwrap_or(line);
@@ -96,13 +96,22 @@ impl Printer {
         self.write_errors(|_| text);
     }
 
-    fn protect_output(&mut self) {
-        self.copy = OutputCopy::of(&self.stdout, default_parent().with_file_name("standin-output"));
-        if self.appends {
+    fn begin_copy(&mut self, is_continuation: bool) {
+        self.copy = Some(OutputCopy::of(&self.stdout, is_continuation, output_copy::directory()));
+        if is_continuation && self.appends {
             self.notify(
                 "this run appends to a file that is not empty. It may repeat the output of an earlier run, so check \
                  that file for duplicates",
             );
+        }
+    }
+
+    fn mention_copies(&mut self) {
+        if let Some(dir) = output_copy::may_restore(&self.stdout) {
+            self.notify(&plain(&format!(
+                "if this command's `>` has erased a result, look for its copy in {}",
+                dir.display()
+            )));
         }
     }
 

@@ -436,9 +436,7 @@ impl HostLauncher {
         order: &RunOrder<'_>,
         mut delivery: RunDelivery<'_>,
     ) -> Result<RunEnd, String> {
-        if self.start != RunStart::NewJob {
-            self.fleet.console.note_continuation();
-        }
+        self.fleet.console.begin_output_copy(self.start != RunStart::NewJob);
         self.share_disks().await;
         let entry = self.open_entry(&order.next);
         if let (Some(map), Some(entry)) = (&delivery.map, &entry) {
