@@ -6,6 +6,10 @@ use super::{Desk, Launcher, line_after};
 use crate::job_process::Signal;
 
 const COPY_NOTICE: &str = "is kept for a week in ";
+/// The second task does what a shell does for a repeated command.
+pub(super) const EMPTIES_RESULTS: &str = r#"
+    if [ "$1" = 2 ]; then until [ -s "$GATES/results" ]; do sleep 0.1; done; : >"$GATES/results"; fi
+    echo "$1""#;
 
 /// The only copy in the directory that a refused command has named.
 pub(super) fn erased_result(refusal: &str) -> String {
@@ -72,6 +76,16 @@ fn a_resume_that_is_repeated_after_its_success_names_the_copy_of_the_erased_resu
     let resume = || desk.map_with_redirection("--resume", ">results");
     assert!(!resume().exits(0, &[]).contains(COPY_NOTICE));
     assert_eq!(erased_result(&resume().exits(1, &[])), "1\n2\n3\n");
+}
+
+#[test]
+fn a_map_whose_file_is_emptied_fails_and_keeps_its_results() {
+    let desk = Desk::new();
+    desk.write("task", EMPTIES_RESULTS);
+    let start = || desk.run_line("\"$0\" map --env GATES=. --each n=1..2 -- sh task {n} >results");
+    assert!(start().exits(1, &["has emptied or rewritten"]).contains("the results are kept"));
+    start().exits(0, &["2 reused"]);
+    assert_eq!(desk.read("results"), "1\n2\n");
 }
 
 #[test]

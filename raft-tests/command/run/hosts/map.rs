@@ -10,12 +10,17 @@ use crate::run::Launcher;
 use crate::run::map::COUNTING;
 use crate::run::map::edits::PRINTING;
 use crate::run::map::large_output::{NUMBERS, numbers};
-use crate::run::redirection::erased_result;
+use crate::run::redirection::{EMPTIES_RESULTS, erased_result};
 
 impl Lab {
     pub(super) fn map(&self, options: &str, command: &[&str]) -> Launcher {
         let options = format!("--hosts hosts -F ssh-config --port {} {options}", self.port);
         Launcher::start(self.desk.map_command(&options).args(command))
+    }
+
+    fn map_into_file(&self, arguments: &str) -> Launcher {
+        let hosts = format!("--hosts hosts -F ssh-config --port {} --env GATES=\"$PWD\"", self.port);
+        self.desk.run_line(&format!("\"$0\" map {hosts} {arguments} >results"))
     }
 
     /// The host and the id of each process that has this subcommand.
@@ -471,12 +476,34 @@ fn soak_needs_sshd_a_large_file_arrives_whole_although_its_transfer_is_interrupt
 #[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_of_a_delivered_map_names_the_copy_of_the_erased_result() {
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
-    let hosts = format!("--hosts hosts -F ssh-config --port {}", lab.port);
-    let start = |options| {
-        lab.desk.run_line(&format!("\"$0\" map {hosts} --each n=1..3 {options} -- echo {{n}} >results"))
-    };
-    start("").exits_with(0);
-    assert_eq!(erased_result(&start("--resume").exits(1, &["hold no job"])), "1\n2\n3\n");
+    lab.map_into_file("--each n=1..3 -- echo {n}").exits_with(0);
+    let refusal = lab.map_into_file("--each n=1..3 --resume -- echo {n}").exits(1, &["hold no job"]);
+    assert_eq!(erased_result(&refusal), "1\n2\n3\n");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_launcher_whose_file_is_emptied_leaves_the_job_to_the_next_command() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    lab.desk.write("task", EMPTIES_RESULTS);
+    let start = || lab.map_into_file("--each n=1..2 --send task -- sh task {n}");
+    start().exits(1, &["has emptied or rewritten"]);
+    start().exits_with(0);
+    assert_eq!(lab.desk.read("results"), "1\n2\n");
+}
+
+#[test]
+#[ignore = "make test-all: needs sshd"]
+fn needs_sshd_a_resume_with_a_further_row_takes_over_from_an_attached_launcher() {
+    let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
+    let script = r#"[ "$1" != 2 ] || until [ -e "$GATES/go" ]; do sleep 0.1; done; echo "$1""#;
+    let first = lab.map("--each n=1..2", &["--shell", script]);
+    wait_until("the first result is printed", || first.stdout() == "1\n");
+    let second = lab.map("--each n=1..3 --resume", &["--shell", script]);
+    first.exits_with(1);
+    lab.desk.write("go", "");
+    wait_until("all results are printed", || second.stdout() == "1\n2\n3\n");
+    second.exits(0, &["1 reused"]);
 }
 
 #[test]

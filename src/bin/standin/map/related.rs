@@ -233,8 +233,10 @@ pub fn job_on_hosts(
             job.path.clone(),
         ));
     }
-    // Another command follows such a job.
-    jobs.retain(|(job, _)| job.state() != LocalState::Running);
+    // A job that another command follows may have its own list on purpose, unless it has just been stopped.
+    jobs.retain(|(job, _)| {
+        resumes || job.state() != LocalState::Running || job.recorded_state() != LocalState::Elsewhere
+    });
     let job = closest(plan, jobs, resumes)?;
     Some((
         HostJob { name: launch.name_on_hosts(&job)?, is_edited: true, access: job.host_access() },

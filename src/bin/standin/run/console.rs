@@ -2,6 +2,7 @@
 
 mod lines;
 mod output_copy;
+mod output_file;
 mod printer;
 mod repeats;
 
@@ -29,6 +30,9 @@ const QUEUED_WRITES: usize = 16;
 const QUEUE_CAPACITY: usize = 4096;
 /// The user is notified when the output has been blocked for this long.
 const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
+/// The error of a run whose standard output has lost its content.
+pub const OUTPUT_REPLACED: &str =
+    "another command has emptied or rewritten the file that receives the output";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StdStream {
@@ -139,7 +143,7 @@ impl Console {
         drop(self.queue.try_send(PrintRequest::BeginCopy { is_continuation }));
     }
 
-    /// For a command that could not continue a job, which may have been delivered already.
+    /// For a command that has failed, possibly after its shell has emptied an earlier result.
     pub fn mention_output_copies(&self) {
         drop(self.queue.try_send(PrintRequest::MentionCopies));
     }

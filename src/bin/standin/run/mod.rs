@@ -243,7 +243,7 @@ impl RunArguments {
                 Ok(RunEnd::Aborted(why)) => console.notify(&format!("the job cannot run: {why}")),
                 Err(why) => console.notify(why),
             }
-            if end.is_err() && (self.resume || self.remote.attach.is_some()) {
+            if end.is_err() {
                 console.mention_output_copies();
             }
             let limit = if matches!(end, Ok(RunEnd::Interrupted(_))) { FLUSH_TIMEOUT } else { Duration::MAX };

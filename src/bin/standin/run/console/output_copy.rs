@@ -8,8 +8,6 @@ use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{OFlags, fcntl_getfl};
-
 use crate::access::{time_prefix, wall_clock};
 use crate::run::{create_private, default_parent};
 use crate::screen::size;
@@ -26,12 +24,6 @@ pub(super) fn directory() -> PathBuf {
 pub(super) fn may_restore(stdout: &File) -> Option<PathBuf> {
     let is_empty = stdout.metadata().is_ok_and(|file| file.is_file() && file.len() == 0);
     is_empty.then(directory).filter(|dir| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some()))
-}
-
-/// Whether this appends to a file that may have an earlier run's output.
-pub(super) fn appends_to_earlier_output(stdout: &File) -> bool {
-    fcntl_getfl(stdout).is_ok_and(|flags| flags.contains(OFlags::APPEND))
-        && stdout.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)
 }
 
 /// It has no name, so a run that does not succeed leaves nothing behind.

@@ -10,9 +10,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::output_copy::{self, OutputCopy, appends_to_earlier_output};
+use super::output_copy::{self, OutputCopy};
+use super::output_file::{OutputWatch, appends_to_earlier_output};
 use super::repeats::{ErrorSource, RepeatFilter};
-use super::{PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
+use super::{OUTPUT_REPLACED, PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
 use crate::reporter::Reporter;
 use crate::screen::plain;
 
@@ -23,6 +24,7 @@ pub(super) struct Printer {
     stdout: File,
     /// Whether the standard output was a file with content, opened for appending, when the command started.
     appends: bool,
+    watch: Option<OutputWatch>,
     copy: Option<OutputCopy>,
     bar: Option<ProgressBar>,
     /// The last progress that was printed as a line, and when.
@@ -36,8 +38,18 @@ impl Printer {
     pub(super) fn new(is_verbose: bool, output_loss: Arc<OnceLock<String>>) -> io::Result<Self> {
         let (repeats, reporter) = (RepeatFilter::default(), Reporter::new(is_verbose));
         let stdout = stdout_file()?;
-        let appends = appends_to_earlier_output(&stdout);
-        Ok(Self { stdout, appends, copy: None, bar: None, printed: None, repeats, reporter, output_loss })
+        let (appends, watch) = (appends_to_earlier_output(&stdout), OutputWatch::of(&stdout));
+        Ok(Self {
+            stdout,
+            appends,
+            watch,
+            copy: None,
+            bar: None,
+            printed: None,
+            repeats,
+            reporter,
+            output_loss,
+        })
     }
 
     pub(super) fn serve(mut self, mut requests: mpsc::Receiver<PrintRequest>) {
@@ -46,6 +58,8 @@ impl Printer {
         // A program such as `tee` may copy the output to the terminal.
         let is_piped = self.stdout.metadata().is_ok_and(|file| file.file_type().is_fifo());
         while let Some(request) = requests.blocking_recv() {
+            // Even a notice would conceal the change, if the standard error goes to the same file.
+            self.check_file(matches!(request, PrintRequest::Output(..)));
             match request {
                 PrintRequest::Text(stream, text, _permit) => self.write_above_bar(stream, &text),
                 PrintRequest::Notice(text) => self.notify(&text),
@@ -88,6 +102,14 @@ impl Printer {
                     let _ = done.send(());
                 }
             }
+        }
+    }
+
+    /// Other writers are tolerated in a log of lines, but not among the unlabelled bytes of a result.
+    fn check_file(&mut self, writes_result: bool) {
+        let Some(watch) = &mut self.watch else { return };
+        if watch.has_shrunk(&self.stdout) || (writes_result && watch.is_overtaken(&self.stdout)) {
+            self.output_loss.get_or_init(|| OUTPUT_REPLACED.into());
         }
     }
 
@@ -164,9 +186,13 @@ impl Printer {
 
     fn write_output(&mut self, bytes: &[u8]) {
         self.copy.iter_mut().for_each(|copy| copy.write(bytes));
+        if self.output_loss.get().is_some_and(|why| why == OUTPUT_REPLACED) {
+            return;
+        }
         if let Err(error) = self.stdout.write_all(bytes) {
             self.output_loss.get_or_init(|| describe_loss(&error));
         }
+        self.check_file(false);
     }
 
     fn draw(&mut self, stage: &StageProgress) {

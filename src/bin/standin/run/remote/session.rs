@@ -15,6 +15,7 @@ use super::install::RunSource;
 use super::launcher::{HostLauncher, HostSlot};
 use super::roll::ClusterLink;
 use super::{Fleet, LocalEntry, RECONNECT_DELAY, Surveys};
+use crate::run::console::OUTPUT_REPLACED;
 use crate::run::driver::supervise;
 use crate::run::hosts::{self, HostEntry};
 use crate::run::manifest::{ProgramIdentity, RunManifest, own_name, short_id};
@@ -459,9 +460,13 @@ impl HostLauncher {
         let end = tokio::select! {
             end = supervise(&mut supervisor, self, &self.token, &self.fleet.console, std::future::pending) => end,
             why = records => {
-                // It may only have taken a look with `| head`, while another command awaits the output.
-                if self.start == RunStart::Attach && self.followed.role != RunRole::Watcher {
-                    return Err(format!("{why}, so this command has detached; the job continues on the hosts"));
+                // Another command may await the output, while this one has only taken a look with `| head`.
+                let may_have_rival = self.start == RunStart::Attach || why == OUTPUT_REPLACED;
+                if may_have_rival && self.followed.role != RunRole::Watcher {
+                    return Err(format!(
+                        "{why}, so this command has detached; the job continues on the hosts, unless another command \
+                         has collected it. To collect it, repeat its command"
+                    ));
                 }
                 RunEnd::Aborted(why)
             }
