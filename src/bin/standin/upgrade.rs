@@ -189,9 +189,9 @@ fn advice(report: &Report) -> Vec<String> {
     }
     lines.extend(withdrawn_program(report).map(|withdrawn| {
         format!(
-            "Messages and timers of program {withdrawn} that the members cannot read are kept, and delay later \
-             messages from the same sender. Roll out a program that reads them, or run `standin upgrade finalize` to \
-             discard them."
+            "Any messages and timers of program {withdrawn} that the members cannot read are kept, and delay later \
+             messages from the same sender. If that program has new ones, roll out a program that reads them, or run \
+             `standin upgrade finalize` to discard them."
         )
     }));
     lines
