@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Desk, Launcher, line_after};
-use crate::job_process::Signal;
+use crate::job_process::{Signal, wait_until};
 
 const COPY_NOTICE: &str = "is kept for a week in ";
 /// The second task does what a shell does for a repeated command.
@@ -83,17 +83,30 @@ fn a_map_whose_file_is_emptied_fails_and_keeps_its_results() {
     let desk = Desk::new();
     desk.write("task", EMPTIES_RESULTS);
     let start = || desk.run_line("\"$0\" map --env GATES=. --each n=1..2 -- sh task {n} >results");
-    assert!(start().exits(1, &["has emptied or rewritten"]).contains("the results are kept"));
+    assert!(start().exits(1, &["has emptied or changed"]).contains("the results are kept"));
     start().exits(0, &["2 reused"]);
     assert_eq!(desk.read("results"), "1\n2\n");
 }
 
 #[test]
+fn a_repeated_command_whose_tee_empties_the_results_names_their_copy() {
+    let desk = Desk::new();
+    desk.write("task", r#"[ "$1" != 2 ] || until [ -e go ]; do sleep 0.1; done; echo "$1""#);
+    let start = || desk.run_line("\"$0\" map --each n=1..2 -- sh task {n} | tee results");
+    let first = start();
+    wait_until("the first result is printed", || first.stdout() == "1\n");
+    let refusal = start().exits(1, &["running already"]);
+    desk.write("go", "");
+    first.exits_with(0);
+    assert_eq!(erased_result(&refusal), "1\n2\n");
+}
+
+#[test]
 fn a_job_is_kept_if_its_output_cannot_be_copied() {
     let desk = Desk::new();
+    desk.write(".local/state/standin-output", "not a directory");
     desk.map_with_redirection("", ">results").exits(70, &[]);
     desk.write("fixed", "");
-    desk.write(".local/state/standin-output", "not a directory");
     desk.map_with_redirection("", "| tail -n 1").exits(0, &["cannot copy", "resume the job with `> FILE`"]);
     desk.map_with_redirection("--resume", ">results").exits(0, &["3 reused"]);
     assert_eq!((desk.read("results"), desk.kept_jobs()), ("1\n2\n3\n".into(), vec![]));

@@ -487,7 +487,7 @@ fn needs_sshd_a_launcher_whose_file_is_emptied_leaves_the_job_to_the_next_comman
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
     lab.desk.write("task", EMPTIES_RESULTS);
     let start = || lab.map_into_file("--each n=1..2 --send task -- sh task {n}");
-    start().exits(1, &["has emptied or rewritten"]);
+    start().exits(1, &["has emptied or changed"]);
     start().exits_with(0);
     assert_eq!(lab.desk.read("results"), "1\n2\n");
 }
@@ -496,14 +496,15 @@ fn needs_sshd_a_launcher_whose_file_is_emptied_leaves_the_job_to_the_next_comman
 #[ignore = "make test-all: needs sshd"]
 fn needs_sshd_a_resume_with_a_further_row_takes_over_from_an_attached_launcher() {
     let StoppedAtEnd(lab) = &mut StoppedAtEnd(Lab::new());
-    let script = r#"[ "$1" != 2 ] || until [ -e "$GATES/go" ]; do sleep 0.1; done; echo "$1""#;
-    let first = lab.map("--each n=1..2", &["--shell", script]);
-    wait_until("the first result is printed", || first.stdout() == "1\n");
-    let second = lab.map("--each n=1..3 --resume", &["--shell", script]);
+    let script = r#"[ "$1" != 4 ] || until [ -e "$GATES/go" ]; do sleep 0.1; done; echo "$1""#;
+    let first = lab.map("--each n=1..4", &["--shell", script]);
+    wait_until("the other results are printed", || first.stdout() == numbers(3));
+    lab.map("--each n=1 --resume", &["--shell", script]).exits(1, &["hold no job"]);
+    let second = lab.map("--each n=1..5 --resume", &["--shell", script]);
     first.exits_with(1);
     lab.desk.write("go", "");
-    wait_until("all results are printed", || second.stdout() == "1\n2\n3\n");
-    second.exits(0, &["1 reused"]);
+    wait_until("all results are printed", || second.stdout() == numbers(5));
+    second.exits(0, &["3 reused"]);
 }
 
 #[test]

@@ -239,9 +239,7 @@ pub fn run(
             let job = own_job.insert(prepare(plan, launch, launch.resume || redo.is_some(), console)?);
             settings = own_settings(job, plan, &resolved)?;
             related::record(plan, &job.dir, !is_store(&job.dir));
-            if is_store(&job.dir) {
-                console.begin_output_copy(true);
-            }
+            console.begin_output_copy(is_store(&job.dir));
         }
         settings.redo.clone_from(&redo);
         let place =
@@ -273,7 +271,7 @@ pub fn run(
     let runtime = machine::runtime()?;
     let result = runtime.block_on(work);
     let status = result.as_ref().map_or_else(|error| error.report(console), |()| 0);
-    if launch.resume && own_job.is_none() && status != 0 {
+    if is_own && own_job.is_none() && status != 0 {
         console.mention_output_copies();
     }
     let (outcome, reason) = match result {

@@ -189,7 +189,12 @@ fn with_command(command: &str, parent: &Path) -> Vec<(JobDirectory, ListRecord)>
     subdirectories(parent).iter().filter_map(|dir| read(dir)).collect()
 }
 
-/// The job whose list is closest to this one. A resume accepts any list with a common value.
+/// Whether another command follows this job on hosts, which has not been stopped. It may have its own list on purpose.
+fn is_followed(job: &JobDirectory) -> bool {
+    job.state() == LocalState::Running && job.recorded_state() == LocalState::Elsewhere
+}
+
+/// The job whose list is closest to this one. A resume accepts any list with a common value, unless it is followed.
 fn closest(plan: &CommandPlan, jobs: Vec<(JobDirectory, ListRecord)>, resumes: bool) -> Option<JobDirectory> {
     let wanted = HashSet::<u64>::from_iter(jobs.iter().flat_map(|(_, record)| record.sample.iter().copied()));
     if wanted.is_empty() {
@@ -201,7 +206,7 @@ fn closest(plan: &CommandPlan, jobs: Vec<(JobDirectory, ListRecord)>, resumes: b
         let dropped = sample.difference(&unfinished).filter(|hash| !listed.contains(hash)).count();
         let is_shorter = tasks.saturating_sub(plan.count()) > (tasks / 10).max(1);
         let is_close = dropped == 0 || (dropped <= (sample.len() / 10).max(1) && !is_shorter);
-        (common > 0 && (resumes || is_close))
+        (common > 0 && (is_close || (resumes && !is_followed(&job))))
             .then(|| ((100 * common / sample.len(), job.usage().changed), job))
     });
     candidates.max_by_key(|(rank, _)| *rank).map(|(_, job)| job)
@@ -233,10 +238,7 @@ pub fn job_on_hosts(
             job.path.clone(),
         ));
     }
-    // A job that another command follows may have its own list on purpose, unless it has just been stopped.
-    jobs.retain(|(job, _)| {
-        resumes || job.state() != LocalState::Running || job.recorded_state() != LocalState::Elsewhere
-    });
+    jobs.retain(|(job, _)| resumes || !is_followed(job));
     let job = closest(plan, jobs, resumes)?;
     Some((
         HostJob { name: launch.name_on_hosts(&job)?, is_edited: true, access: job.host_access() },

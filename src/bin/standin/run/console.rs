@@ -31,8 +31,7 @@ const QUEUE_CAPACITY: usize = 4096;
 /// The user is notified when the output has been blocked for this long.
 const BLOCKED_NOTICE: Duration = Duration::from_secs(30);
 /// The error of a run whose standard output has lost its content.
-pub const OUTPUT_REPLACED: &str =
-    "another command has emptied or rewritten the file that receives the output";
+pub const OUTPUT_REPLACED: &str = "another command has emptied or changed the file that receives the output";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StdStream {
@@ -138,7 +137,7 @@ impl Console {
         });
     }
 
-    /// Must precede the output of a run on hosts, and of one that continues a job.
+    /// Must precede the output of a run.
     pub fn begin_output_copy(&self, is_continuation: bool) {
         drop(self.queue.try_send(PrintRequest::BeginCopy { is_continuation }));
     }

@@ -187,6 +187,7 @@ async fn open_job(
     let ChosenJobs { discarded, resumed, earlier, replaces_recovery, sharers } =
         choose_jobs(program, order, dir, processes)?;
     let (parent, record) = (kept::parent_for(dir), KeptRunRecord::of(program));
+    console.begin_output_copy(resumed.is_some());
     let held = resumed.as_ref().map(|run| Token::load(run.dir.join("token"))).transpose();
     let held = held.map_err(|e| format!("cannot resume the job: {e}"))?;
     let token = job_token(order.token_file, held.or_else(|| program.token.clone()))?;
@@ -201,7 +202,6 @@ async fn open_job(
         job.prepare_resume().map_err(|e| format!("cannot write to {}: {e}", run.dir.display()))?;
         drop(fs::remove_file(run.dir.join(SUPERSEDED_FILE)));
         console.notify(&format!("resuming the job in {}, with its stored results", run.dir.display()));
-        console.begin_output_copy(true);
         if replaces_recovery {
             console.notify(
                 "that job has this token and savepoint location; to use only what the location holds, first remove \

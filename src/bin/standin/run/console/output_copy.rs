@@ -1,4 +1,4 @@
-//! Keeps a copy of the standard output of each run whose job another command may ask for after its deletion.
+//! Keeps a copy of the standard output of each run, because a successful run deletes its job.
 //!
 //! The printed command that continues a job lacks the user's `> FILE`, and a shell that is given one empties the file
 //! even if the command is then refused. So neither a terminal nor a file is a safe place for the only result.
@@ -18,12 +18,6 @@ const MAX_BYTES: u64 = 2_000_000_000;
 
 pub(super) fn directory() -> PathBuf {
     default_parent().with_file_name("standin-output")
-}
-
-/// The directory of the copies, if it has one that a redirection to this file may have erased.
-pub(super) fn may_restore(stdout: &File) -> Option<PathBuf> {
-    let is_empty = stdout.metadata().is_ok_and(|file| file.is_file() && file.len() == 0);
-    is_empty.then(directory).filter(|dir| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some()))
 }
 
 /// It has no name, so a run that does not succeed leaves nothing behind.

@@ -1,11 +1,12 @@
 //! Notices when another command's `>` has replaced the content of the file to which a run writes.
 //!
-//! The run would continue at its old offset, and report success for a file that starts with NUL bytes.
+//! The run would continue at its old offset, and report success for a file that starts with NUL bytes. The file
+//! of a pipe is out of sight, so only the copy of the output protects every result.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Seek};
+use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use rustix::fs::{OFlags, fcntl_getfl};
 
@@ -22,29 +23,46 @@ pub(super) fn appends_to_earlier_output(stdout: &File) -> bool {
     appends(stdout) && regular(stdout).is_some_and(|file| file.len() > 0)
 }
 
+/// Whether the redirection of this output may have emptied a file. A pipe may lead to `tee`.
+pub(super) fn may_have_erased(stdout: &File) -> bool {
+    stdout.metadata().is_ok_and(|file| file.file_type().is_fifo() || (file.is_file() && file.len() == 0))
+}
+
 pub(super) struct OutputWatch {
     length: u64,
     /// Whether only writes through this descriptor should extend the file.
     is_sole_writer: bool,
+    /// Whether the standard error goes to the same file.
+    pub(super) has_errors: bool,
+    pub(super) has_shrunk: bool,
+    pub(super) has_foreign_bytes: bool,
 }
 
 impl OutputWatch {
     /// A file that is opened for appending needs none, and may be a log that is rotated.
     pub(super) fn of(mut stdout: &File) -> Option<Self> {
         let file = regular(stdout).filter(|_| !appends(stdout))?;
-        let stderr = io::stderr().as_fd().try_clone_to_owned().ok().and_then(|it| regular(&it.into()));
-        let has_errors = stderr.is_some_and(|other| (other.dev(), other.ino()) == (file.dev(), file.ino()));
+        let is_same = |other: Metadata| (other.dev(), other.ino()) == (file.dev(), file.ino());
+        let stderr = io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
+        let stderr = stderr.filter(|stderr| regular(stderr).is_some_and(is_same));
         let is_at_end = stdout.stream_position().is_ok_and(|offset| offset >= file.len());
-        Some(Self { length: file.len(), is_sole_writer: is_at_end && !has_errors })
+        Some(Self {
+            length: file.len(),
+            is_sole_writer: is_at_end && !stderr.as_ref().is_some_and(appends),
+            has_errors: stderr.is_some(),
+            has_shrunk: false,
+            has_foreign_bytes: false,
+        })
     }
 
-    pub(super) fn has_shrunk(&mut self, stdout: &File) -> bool {
-        regular(stdout).is_some_and(|file| file.len() < std::mem::replace(&mut self.length, file.len()))
-    }
-
-    /// Whether the next write would overwrite what another command has written, as it may during a laptop's sleep.
-    pub(super) fn is_overtaken(&self, mut stdout: &File) -> bool {
-        self.is_sole_writer && stdout.stream_position().is_ok_and(|offset| offset < self.length)
+    /// Also moves the offset past what another command has written.
+    pub(super) fn check(&mut self, mut stdout: &File) {
+        let Some(length) = regular(stdout).map(|file| file.len()) else { return };
+        self.has_shrunk |= length < std::mem::replace(&mut self.length, length);
+        if self.is_sole_writer && stdout.stream_position().is_ok_and(|offset| offset < length) {
+            self.has_foreign_bytes = true;
+            drop(stdout.seek(SeekFrom::End(0)));
+        }
     }
 }
 
@@ -62,9 +80,11 @@ mod tests {
             let mut watch = OutputWatch::of(&file).unwrap();
             file.write_all(b"a").unwrap();
             file.try_clone().unwrap().write_all(b"b").unwrap();
-            assert!(!watch.has_shrunk(&file));
+            watch.check(&file);
             replacement.inspect(|text| std::fs::write(&path, text).unwrap());
-            assert_eq!([watch.has_shrunk(&file), watch.is_overtaken(&file)], expected);
+            watch.check(&file);
+            assert_eq!([watch.has_shrunk, watch.has_foreign_bytes], expected);
+            assert!(file.stream_position().unwrap() >= file.metadata().unwrap().len());
         }
     }
 }

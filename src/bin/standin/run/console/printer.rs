@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::output_copy::{self, OutputCopy};
-use super::output_file::{OutputWatch, appends_to_earlier_output};
+use super::output_file::{OutputWatch, appends_to_earlier_output, may_have_erased};
 use super::repeats::{ErrorSource, RepeatFilter};
 use super::{OUTPUT_REPLACED, PrintRequest, StageProgress, StdStream, describe_loss, stdout_file};
 use crate::reporter::Reporter;
@@ -24,6 +24,7 @@ pub(super) struct Printer {
     stdout: File,
     /// Whether the standard output was a file with content, opened for appending, when the command started.
     appends: bool,
+    may_have_erased: bool,
     watch: Option<OutputWatch>,
     copy: Option<OutputCopy>,
     bar: Option<ProgressBar>,
@@ -40,6 +41,7 @@ impl Printer {
         let stdout = stdout_file()?;
         let (appends, watch) = (appends_to_earlier_output(&stdout), OutputWatch::of(&stdout));
         Ok(Self {
+            may_have_erased: may_have_erased(&stdout),
             stdout,
             appends,
             watch,
@@ -108,9 +110,14 @@ impl Printer {
     /// Other writers are tolerated in a log of lines, but not among the unlabelled bytes of a result.
     fn check_file(&mut self, writes_result: bool) {
         let Some(watch) = &mut self.watch else { return };
-        if watch.has_shrunk(&self.stdout) || (writes_result && watch.is_overtaken(&self.stdout)) {
+        watch.check(&self.stdout);
+        if watch.has_shrunk || (writes_result && watch.has_foreign_bytes) {
             self.output_loss.get_or_init(|| OUTPUT_REPLACED.into());
         }
+    }
+
+    fn is_file_replaced(&self) -> bool {
+        self.output_loss.get().is_some_and(|why| why == OUTPUT_REPLACED)
     }
 
     fn notify(&mut self, text: &str) {
@@ -119,7 +126,8 @@ impl Printer {
     }
 
     fn begin_copy(&mut self, is_continuation: bool) {
-        self.copy = Some(OutputCopy::of(&self.stdout, is_continuation, output_copy::directory()));
+        self.copy = (is_continuation || !self.stdout.is_terminal())
+            .then(|| OutputCopy::of(&self.stdout, is_continuation, output_copy::directory()));
         if is_continuation && self.appends {
             self.notify(
                 "this run appends to a file that is not empty. It may repeat the output of an earlier run, so check \
@@ -129,9 +137,10 @@ impl Printer {
     }
 
     fn mention_copies(&mut self) {
-        if let Some(dir) = output_copy::may_restore(&self.stdout) {
+        if let Some(dir) = self.may_have_erased.then(output_copy::directory).filter(|dir| dir.is_dir()) {
             self.notify(&plain(&format!(
-                "if this command's `>` has erased a result, look for its copy in {}",
+                "if this command's redirection has erased a run's output, wait for that run, and look for its copy in \
+                 {}",
                 dir.display()
             )));
         }
@@ -180,13 +189,15 @@ impl Printer {
         match stream {
             // Later lines are still written after a loss, because they may be a log that the user follows.
             StdStream::Out => self.write_output(text.as_bytes()),
+            StdStream::Err
+                if self.is_file_replaced() && self.watch.as_ref().is_some_and(|it| it.has_errors) => {}
             StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
         }
     }
 
     fn write_output(&mut self, bytes: &[u8]) {
         self.copy.iter_mut().for_each(|copy| copy.write(bytes));
-        if self.output_loss.get().is_some_and(|why| why == OUTPUT_REPLACED) {
+        if self.is_file_replaced() {
             return;
         }
         if let Err(error) = self.stdout.write_all(bytes) {

@@ -148,8 +148,9 @@ impl RunFinish<'_> {
         if let Some(entry) = &self.entry {
             launcher.complete_entry(entry).await;
         }
-        let why = reason_to_keep
-            .unwrap_or_else(|| "it was started on another computer, whose user may collect it".into());
+        let why = reason_to_keep.unwrap_or_else(|| {
+            "it was started on another computer or by another command, which may collect it".into()
+        });
         let next = if phase == RunPhase::Delivered && has_all_files && !self.supervisor.has_failed_tasks() {
             format!("The run has succeeded. To delete that data, run:\n  {delete_command}")
         } else {
