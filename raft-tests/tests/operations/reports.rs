@@ -173,3 +173,18 @@ fn a_process_counts_what_its_actors_do() {
         cluster.shutdown().await;
     });
 }
+
+#[test]
+fn a_replacement_that_leaves_is_not_charged_with_the_silence_of_its_predecessor() {
+    on_simulated_ground(async {
+        let mut cluster = cluster(3).await;
+        cluster.kill(2);
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        cluster.replace(2).await.unwrap();
+        cluster.everything_lives_again().await.unwrap();
+        let (node, began) = (cluster.node(2), Instant::now());
+        cluster.leave(2).await.unwrap();
+        let left = report(&cluster, 0, "it has left", |it| it.members[&node].silent_ms.is_some()).await;
+        assert!(Duration::from_millis(left.members[&node].silent_ms.unwrap()) <= began.elapsed());
+    });
+}

@@ -208,6 +208,9 @@ impl Shared {
             report.spare_machines = spare.map(|spare| u32::try_from(spare).unwrap_or(u32::MAX));
             let member = |(node, m): (&NodeId, &crate::protocol::state::Member)| {
                 let share = survey.share(s, voters, node);
+                // Unless the member is down, the recorded silence is that of an earlier absence.
+                let earlier =
+                    Duration::from_millis(if m.standing == Standing::Down { m.silent_ms } else { 0 });
                 let silent = self.downtime.away_for(node, now);
                 let member = MemberReport {
                     addr: m.addr,
@@ -222,7 +225,7 @@ impl Shared {
                     votes: view.configuration.votes(m.raft_id),
                     actors: share.runs,
                     if_it_dies: share.cost,
-                    silent_ms: silent.map(|silent| millis(silent + Duration::from_millis(m.silent_ms))),
+                    silent_ms: silent.map(|silent| millis(silent + earlier)),
                     disk_is_full: full_disks.contains(node),
                     certificate_left_s: self.certificate_end(node).map(|end| end.saturating_sub(today)),
                     cannot_reach: self.rpc.blocked_links.of(node),
