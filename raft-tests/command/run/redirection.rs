@@ -104,6 +104,7 @@ fn a_repeated_command_whose_tee_empties_the_results_names_their_copy() {
 #[test]
 fn a_job_is_kept_if_its_output_cannot_be_copied() {
     let desk = Desk::new();
+    fs::create_dir_all(desk.path(".local/state")).unwrap();
     desk.write(".local/state/standin-output", "not a directory");
     desk.map_with_redirection("", ">results").exits(70, &[]);
     desk.write("fixed", "");

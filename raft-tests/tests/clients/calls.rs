@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use crate::support::bulk::Fill;
 use crate::support::{
-    Add, AddSlowly, Counter, Fragile, PATIENCE, on_either_ground, on_simulated_ground, other_than, start,
+    Add, AddSlowly, Counter, Fragile, PATIENCE, is_simulated, on_either_ground, on_simulated_ground,
+    other_than, start,
 };
 
 /// Keeps an actor from its other messages until the test says so.
@@ -194,7 +195,8 @@ fn a_peer_that_dies_amid_calls_loses_and_doubles_none() {
             calls.spawn(async move {
                 let apples = client.actor::<Counter>("apples").unwrap();
                 let (end, mut counts) = (Instant::now() + Duration::from_secs(9), (0, 0));
-                while Instant::now() < end {
+                // How many calls real disks allow in that time depends on the machine's load.
+                while Instant::now() < end || (!is_simulated() && counts.0 <= 25 && counts.1 <= 4) {
                     match apples.ask_durable(Add(1), PATIENCE).await {
                         Ok(_) => counts.0 += 1,
                         Err(CallError { outcome: Outcome::Unknown, .. }) => counts.1 += 1,

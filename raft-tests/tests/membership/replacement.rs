@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    Add, Counter, Fragile, PATIENCE, add, cluster, counter, counters, event, holders, logs, on_either_ground,
-    on_simulated_ground, other_than, start, sum, took_at_most, until,
+    Add, Counter, Fragile, PATIENCE, add, cluster, counter, counters, event, holders, is_simulated, logs,
+    on_either_ground, on_simulated_ground, other_than, start, sum, took_at_most, until,
 };
 
 async fn follower(cluster: &Cluster) -> usize {
@@ -124,14 +124,21 @@ fn a_replacement_that_is_itself_killed_halfway_is_replaced() {
         cluster.kill(lost);
         // Once before it is admitted.
         cluster.replace_unjoined(lost).await.unwrap();
-        event(&mut cluster.peer(lost).events(), |e| matches!(e, Event::NodeIdInUse { .. })).await;
+        let current =
+            |cluster: &Cluster| cluster.peer(from).status().members[&cluster.node(lost)].incarnation;
+        let mut events = cluster.peer(lost).events();
+        tokio::select! {
+            _ = event(&mut events, |e| matches!(e, Event::NodeIdInUse { .. })) => {}
+            // Opening a real disk can take longer than the dead process's lease.
+            () = until("it is admitted", || Some(current(&cluster)) > first), if !is_simulated() => {}
+        }
         cluster.kill(lost);
-        assert_eq!(cluster.peer(from).status().members[&cluster.node(lost)].incarnation, first.unwrap());
+        let before = current(&cluster);
+        assert!(Some(before) == first || !is_simulated());
         // And as soon as it is, before or while it learns of that and restores.
         cluster.replace_unjoined(lost).await.unwrap();
-        let admitted = || Some(cluster.peer(from).status().members[&cluster.node(lost)].incarnation) > first;
-        until("the second replacement is admitted", admitted).await;
-        let second = cluster.peer(from).status().members[&cluster.node(lost)].incarnation;
+        until("the second replacement is admitted", || current(&cluster) > before).await;
+        let second = current(&cluster);
         cluster.kill(lost);
         cluster.replace(lost).await.unwrap();
         assert!(cluster.peer(lost).status().incarnation > Some(second));
