@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Desk, Launcher, line_after};
+use super::{ARGUMENTS, Desk, Launcher, PROGRAM, line_after};
 use crate::job_process::{Signal, wait_until};
 
 const COPY_NOTICE: &str = "is kept for a week in ";
@@ -86,6 +86,20 @@ fn a_map_whose_file_is_emptied_fails_and_keeps_its_results() {
     assert!(start().exits(1, &["has emptied or changed"]).contains("the results are kept"));
     start().exits(0, &["2 reused"]);
     assert_eq!(desk.read("results"), "1\n2\n");
+}
+
+#[test]
+fn a_run_whose_log_is_emptied_says_so_there_and_saves_what_it_has_printed() {
+    let desk = Desk::new();
+    desk.write("go", "");
+    desk.prepend_to_program("echo early; until grep -q early log; do sleep 0.1; done; : >log");
+    let (mut run, file) = (desk.command(&["-n", "1"]), fs::File::create(desk.path("log")).unwrap());
+    run.args(["--", PROGRAM]).args(ARGUMENTS).stderr(file.try_clone().unwrap()).stdout(file);
+    assert_eq!(run.status().unwrap().code(), Some(1));
+    let log = desk.read("log");
+    assert!(log.contains("has emptied or changed") && !log.contains('\0'), "{log}");
+    let copy = erased_result(&log);
+    assert!(copy.contains("early") && copy.contains("285"), "{copy}");
 }
 
 #[test]

@@ -32,8 +32,6 @@ pub(super) struct OutputWatch {
     length: u64,
     /// Whether only writes through this descriptor should extend the file.
     is_sole_writer: bool,
-    /// Whether the standard error goes to the same file.
-    pub(super) has_errors: bool,
     pub(super) has_shrunk: bool,
     pub(super) has_foreign_bytes: bool,
 }
@@ -49,18 +47,19 @@ impl OutputWatch {
         Some(Self {
             length: file.len(),
             is_sole_writer: is_at_end && !stderr.as_ref().is_some_and(appends),
-            has_errors: stderr.is_some(),
             has_shrunk: false,
             has_foreign_bytes: false,
         })
     }
 
-    /// Also moves the offset past what another command has written.
+    /// After a change, it moves the offset to the end of the file, because the standard error may share it.
     pub(super) fn check(&mut self, mut stdout: &File) {
         let Some(length) = regular(stdout).map(|file| file.len()) else { return };
         self.has_shrunk |= length < std::mem::replace(&mut self.length, length);
         if self.is_sole_writer && stdout.stream_position().is_ok_and(|offset| offset < length) {
             self.has_foreign_bytes = true;
+        }
+        if self.has_shrunk || self.has_foreign_bytes {
             drop(stdout.seek(SeekFrom::End(0)));
         }
     }
@@ -84,7 +83,7 @@ mod tests {
             replacement.inspect(|text| std::fs::write(&path, text).unwrap());
             watch.check(&file);
             assert_eq!([watch.has_shrunk, watch.has_foreign_bytes], expected);
-            assert!(file.stream_position().unwrap() >= file.metadata().unwrap().len());
+            assert_eq!(file.stream_position().unwrap(), file.metadata().unwrap().len());
         }
     }
 }

@@ -75,6 +75,10 @@ impl Printer {
                 PrintRequest::Facts(facts) => self.reporter.observe(facts),
                 PrintRequest::Summary(summary, reason) => {
                     self.erase();
+                    // The job is kept, but what its tasks have printed is not part of it.
+                    if self.is_file_replaced() {
+                        self.save_copy();
+                    }
                     reason.inspect(|why| self.reporter.note_failure(why));
                     let text = self.reporter.summarize(summary);
                     self.write_errors(|repeats| repeats.take_due(None) + &text);
@@ -126,7 +130,8 @@ impl Printer {
     }
 
     fn begin_copy(&mut self, is_continuation: bool) {
-        self.copy = (is_continuation || !self.stdout.is_terminal())
+        let is_device = self.stdout.metadata().is_ok_and(|file| file.file_type().is_char_device());
+        self.copy = (is_continuation || !is_device)
             .then(|| OutputCopy::of(&self.stdout, is_continuation, output_copy::directory()));
         if is_continuation && self.appends {
             self.notify(
@@ -189,8 +194,6 @@ impl Printer {
         match stream {
             // Later lines are still written after a loss, because they may be a log that the user follows.
             StdStream::Out => self.write_output(text.as_bytes()),
-            StdStream::Err
-                if self.is_file_replaced() && self.watch.as_ref().is_some_and(|it| it.has_errors) => {}
             StdStream::Err => drop(io::stderr().write_all(text.as_bytes())),
         }
     }
