@@ -33,6 +33,23 @@ impl Report {
             return [why].into_iter().chain(advice).collect();
         }
         let mut said = vec![];
+        // A cluster that shuts down is expected to lose its majority, and to leave its actors waiting.
+        if self.those(|m| matches!(m.state, MemberState::Up | MemberState::Down)).is_empty() {
+            said.push(format!("All members are leaving or have left{}.", self.cause()));
+            said.extend(self.lost_actors());
+        } else {
+            said.extend(self.majority());
+            said.extend(self.lost_actors());
+            said.extend(self.waiting_actors());
+        }
+        said.extend(self.machine_trouble());
+        said.extend(self.problems());
+        said.extend(self.savepoint_problem());
+        said
+    }
+
+    fn majority(&self) -> Vec<String> {
+        let mut said = vec![];
         if self.holds_lease {
             said.push(self.who_may_die());
         } else {
@@ -44,9 +61,6 @@ impl Report {
             said.push("It cannot confirm that a majority is alive: do not stop any machine.".into());
         }
         said.extend(self.majority_advice());
-        said.extend(self.trouble());
-        said.extend(self.problems());
-        said.extend(self.savepoint_problem());
         said
     }
 
@@ -111,9 +125,6 @@ impl Report {
             _ if self.members.is_empty() => {
                 Some(format!("{node} is not a member of a cluster yet{}.", self.cause()))
             }
-            _ if self.those(|m| matches!(m.state, MemberState::Up | MemberState::Down)).is_empty() => {
-                Some(format!("All members are leaving or have left{}.", self.cause()))
-            }
             PhaseStatus::Joining | PhaseStatus::Member => None,
         }
     }
@@ -172,13 +183,17 @@ impl Report {
         }
     }
 
-    /// What is not as it should be already.
-    fn trouble(&self) -> Vec<String> {
+    fn lost_actors(&self) -> Vec<String> {
         let mut said = vec![];
         if self.actors.lost > 0 {
             said.push(format!("{} lost: no copy is left.", counted(self.actors.lost, "is", "are")));
             said.push(self.recovery().with_lost_actors());
         }
+        said
+    }
+
+    fn waiting_actors(&self) -> Vec<String> {
+        let mut said = vec![];
         let needed = self.those(|m| !m.is_up() && m.if_it_dies.lost > 0);
         if !needed.is_empty() {
             let (is, its) = if needed.len() == 1 {
@@ -217,6 +232,11 @@ impl Report {
             );
             said.push(format!("{failed} to be revived."));
         }
+        said
+    }
+
+    fn machine_trouble(&self) -> Vec<String> {
+        let mut said = vec![];
         let full = self.those(|m| m.is_up() && m.disk_is_full);
         if !full.is_empty() {
             let takes =
@@ -401,6 +421,20 @@ mod tests {
             |last| report(None, &[("w1", MemberState::Left, false, 0), ("w2", last, true, 0)]).headline();
         assert_eq!(say(MemberState::Draining), "All members are leaving or have left.");
         assert!(say(DOWN).starts_with("The cluster has no majority"));
+    }
+
+    #[test]
+    fn a_cluster_that_shuts_down_still_reports_its_problems() {
+        let mut report =
+            report(None, &[("w1", MemberState::Left, false, 2), ("w2", MemberState::Draining, true, 0)]);
+        report.members.values_mut().for_each(|member| member.disk_is_full = true);
+        let problem = Some("the bucket is gone".into());
+        report.savepoints = Some(with_fields!(SavepointReport::default(), problem: problem));
+        assert_eq!(
+            report.headline(),
+            "All members are leaving or have left. w2's disk is full: it accepts no more copies. Free disk space, or \
+             drain. Savepoints are failing: the bucket is gone."
+        );
     }
 
     #[test]
