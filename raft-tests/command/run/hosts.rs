@@ -51,7 +51,8 @@ impl Lab {
             (HOSTS.iter().zip(&addresses).map(alias).collect(), desk.0.root().display());
         let common = format!(
             "Host *\nIdentityFile {dir}/user-key\nIdentitiesOnly yes\nIdentityAgent none\nHostKeyAlias lab\n\
-             UserKnownHostsFile {dir}/known-hosts\nGlobalKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n"
+             UserKnownHostsFile {dir}/known-hosts\nGlobalKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n\
+             Ciphers aes128-gcm@openssh.com\n"
         );
         desk.write("ssh-config", &(aliases + &common));
         desk.write("known-hosts", &format!("lab {}", fs::read_to_string(desk.path("host-key.pub")).unwrap()));

@@ -34,8 +34,8 @@ pub(super) const FUNCTIONS: &str = concat!(
 
 /// The remote command. It reads the script from its input, preceded by its length, and leaves the rest of the input to
 /// that script. It is constant, so it contains no secret, and every login shell parses it in the same way.
-/// `dd` reads single bytes, because it counts a short read as a whole block.
-const BOOTSTRAP: &str = r#"exec sh -c 'read -r n && eval "$(dd ibs=1 count="$n" 2>/dev/null)"'"#;
+/// `head` may read ahead, so nothing follows the script until its first reply has arrived.
+const BOOTSTRAP: &str = r#"exec sh -c 'read -r n && eval "$(head -c "$n")"'"#;
 
 /// ssh uses the first value of an option, so these yield to `--ssh-option`.
 const OPTIONS: [&str; 6] = [

@@ -149,7 +149,9 @@ forget_exit() {
 }
 
 # Whether the runner was killed, and has left processes that hold its lock. They would never report a status.
-has_lost_runner() { pid=$(content pid) && [ -n "$pid" ] && ! kill -0 "$pid" 2>/dev/null && is_running; }
+has_lost_runner() {
+    read -r pid 2>/dev/null <"$dir/pid" && [ -n "$pid" ] && ! kill -0 "$pid" 2>/dev/null && is_running
+}
 
 # The id of a process group is not reused while the lock shows that the group exists.
 deliver() { ! is_running || kill -s "$1" -- "-$(content pid)" 2>/dev/null || :; }
@@ -210,7 +212,7 @@ follow() {
             (exec 8>>"$dir/control" && flock 8 && has_lost_runner && deliver KILL && rm -f "$dir/running")
         is_over=
         is_running || is_held || is_over=1
-        while restart=$(content exits | sed -n "$((seen + 1))p") && [ -n "$restart" ]; do
+        while [ -s "$dir/exits" ] && restart=$(content exits | sed -n "$((seen + 1))p") && [ -n "$restart" ]; do
             seen=$((seen + 1))
             forward stderr "$err" "${restart%% *}" && err=$offset
             reply restarted "${restart#* }"
