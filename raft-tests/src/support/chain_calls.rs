@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::support::chain::{self, Emit, Link, Show};
-use crate::support::{PATIENCE, other_than};
+use crate::support::{PATIENCE, is_simulated, other_than};
 
 pub fn links(builder: Builder) -> Builder {
     builder.kind(chain::kind())
@@ -24,14 +24,18 @@ pub async fn show(cluster: &Cluster, link: &ActorRef<Link>) -> Link {
     }
 }
 
+/// On real parts the deadline applies to each advance, because the rate depends on the syncs of a shared disk.
 pub async fn arrived(cluster: &Cluster, link: &ActorRef<Link>, n: u64) -> Link {
-    let end = Instant::now() + PATIENCE * 4;
+    let (mut since, mut newest) = (Instant::now(), 0);
     loop {
         let state = show(cluster, link).await;
         if state.newest >= n {
             return state;
         }
-        assert!(Instant::now() < end, "stuck at {state:?} of {n}");
+        if state.newest > newest && !is_simulated() {
+            (since, newest) = (Instant::now(), state.newest);
+        }
+        assert!(since.elapsed() < PATIENCE * 4, "stuck at {state:?} of {n}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
