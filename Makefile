@@ -74,7 +74,7 @@ test-docs: ## runs the programs in the documentation (ONE=text selects them by f
 test-python: ## runs the tests of the Python package (ONE=text as for test)
 	@scripts/dev scripts/test-python $(if $(ONE),-k $(ONE))
 
-test-real: ## runs the cluster tests with real networking and disks, the examples, and all regression plans
+test-real: ## runs the cluster tests with real networking and disks, and the examples
 	@STANDIN_REAL=1 scripts/dev scripts/test real $(ONE)
 ifndef ONE
 	cargo test --locked --manifest-path examples/deploy/check/Cargo.toml

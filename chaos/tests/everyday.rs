@@ -1,8 +1,9 @@
-//! What is run every time: a few seeds, and whether the program itself can be trusted. `make test-real` runs the longer
-//! plans, too, and `make test-long` more seeds.
+//! What is run every time: a few seeds, and whether the program itself can be trusted. `make test-long` runs more seeds.
 
 #[path = "everyday/plans.rs"]
 mod plans;
+#[path = "everyday/searches.rs"]
+mod searches;
 
 use std::process::{Command, Output};
 
@@ -25,7 +26,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Whether `make test-real` or `make test-long` runs the tests.
+/// Whether `make test-long` runs the tests.
 fn is_thorough() -> bool {
     std::env::var_os("STANDIN_REAL").is_some_and(|real| real == "1")
 }
@@ -226,9 +227,6 @@ fn directed_faults_pass_and_detect_their_injected_bugs() {
 fn disk_use_follows_the_reachable_values_and_a_drain_loses_none() {
     let situations = ["disks replaced", "disks returned", "sole copies drained"];
     assert_covers(&["data", "--seeds", if is_thorough() { "0..100" } else { "0..3" }], &situations);
-    for mistake in ["RepairsUnranked", "NeededCopyTrimmed"] {
-        assert_detected(mistake, "10");
-    }
 }
 
 #[test]
@@ -244,9 +242,6 @@ fn an_edited_program_reuses_what_is_still_valid_and_nothing_else() {
         "finished jobs resumed",
     ];
     assert_covers(&["edits", "--seeds", if is_thorough() { "0..500" } else { "0..20" }], &situations);
-    for mistake in ["ChangedParameterReused", "ResultTakenTwice"] {
-        assert_detected(mistake, "60");
-    }
 }
 
 #[test]
@@ -263,9 +258,6 @@ fn any_surviving_majority_hands_the_actors_back() {
         "Growth",
     ];
     assert_covers(&["majority", "--seeds", if is_thorough() { "0..300" } else { "0..9" }], &situations);
-    for mistake in ["CopiesOfThreeDisks", "RestartCostsVote", "VotesBeforeCopies"] {
-        assert_detected(mistake, "30");
-    }
 }
 
 #[test]
@@ -292,13 +284,6 @@ fn seeds_that_have_found_waste_around_a_leader_pass() {
     }
 }
 
-#[test]
-fn the_checks_of_waste_detect_their_injected_bugs() {
-    for mistake in ["PausedAttemptRevoked", "DownCountsAsGone", "VoteTimeoutTooShort", "SlowClusterClaimed"] {
-        assert_detected(mistake, "8");
-    }
-}
-
 /// The search stops at the first seed that detects the injected bug.
 fn assert_detected(mistake: &str, max_seeds: &str) {
     let run = chaos(&["canary", "--only", mistake, "--seeds", max_seeds, "--jobs", "1"]);
@@ -315,24 +300,6 @@ fn unnamed_machines_replace_each_other_in_one_cluster() {
 fn rolling_upgrades_and_rollbacks_lose_nothing() {
     let situations = ["full rollbacks", "finalizations", "outdated joiners refused", "postponements"];
     assert_covers(&["upgrade", "--seeds", if is_thorough() { "0..100" } else { "0..6" }], &situations);
-}
-
-#[test]
-fn injected_bugs_in_upgrades_are_detected() {
-    let mistakes = [
-        "CommandAboveLevel",
-        "RevisionsShareResults",
-        "PostponedMessageTaken",
-        "OutdatedAdmitted",
-        "LeaseBelowLevel",
-        "RaisedPastDownMember",
-        "DeadLetterFromStaleTable",
-    ];
-    // The last one needs the most seeds. Each search ends at the first seed that detects its bug.
-    for mistake in if is_thorough() { &mistakes[..] } else { &mistakes[..6] } {
-        let run = chaos(&["canary", "--only", mistake, "--seeds", "300"]);
-        assert!(run.status.success(), "{}", text(&run));
-    }
 }
 
 #[test]
@@ -359,28 +326,6 @@ fn a_seed_of_a_scenario_gives_the_same_trace_in_another_process() {
     let one = run();
     assert!(one.contains("savepoint"), "{one}");
     assert_eq!(one, run());
-}
-
-#[test]
-fn injected_bugs_in_savepoint_claims_are_detected() {
-    // The tests of the model detect `FenceLeaseFromReply`.
-    for mistake in ["NoWaitAfterClaim", "SurvivorContinues", "ClaimByCurrentDisk"] {
-        assert_detected(mistake, "30");
-    }
-}
-
-#[test]
-fn injected_bugs_in_savepoint_storage_are_detected() {
-    for mistake in ["HeadBeforePacks", "PinsIgnored", "SharedPackDeleted"] {
-        assert_detected(mistake, "30");
-    }
-}
-
-#[test]
-fn injected_bugs_in_savepoint_recovery_are_detected() {
-    for mistake in ["StoreErrorAsNotFound", "BaseReused", "SessionsKept", "BootstrapWithoutStore"] {
-        assert_detected(mistake, "30");
-    }
 }
 
 fn assert_covers(arguments: &[&str], features: &[&str]) {

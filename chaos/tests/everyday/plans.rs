@@ -1,6 +1,6 @@
 //! The regression plans in `chaos/plans`. Paths are relative to the package, in which tests run.
 
-use super::{assert_detected, chaos, file, is_thorough, text};
+use super::{assert_detected, chaos, file, text, unlimited};
 
 pub fn plan(name: &str) -> String {
     format!("plans/{name}.json")
@@ -14,28 +14,10 @@ fn every_plan_passes_and_detects_its_injected_bug() {
 }
 
 #[test]
-fn even_plans_without_an_injected_bug_pass() {
-    replay_every_second_plan(0);
-}
-
-#[test]
-fn odd_plans_without_an_injected_bug_pass() {
-    replay_every_second_plan(1);
-}
-
-/// On a busy machine, all plans together exceed the time limit of one test.
-fn replay_every_second_plan(first: usize) {
-    let entries = std::fs::read_dir("plans/replay-only").unwrap();
-    let mut all = Vec::from_iter(entries.map(|entry| entry.unwrap().path().display().to_string()));
-    all.sort();
-    // Some of the others take half a minute.
-    let short = vec![
-        plan("replay-only/everybody-waited-for-names-that-were-gone"),
-        plan("replay-only/a-long-pause-delayed-the-retries-after-it"),
-    ];
-    let paths = if is_thorough() { all } else { short };
-    for path in paths.into_iter().skip(first).step_by(2) {
-        let run = chaos(&["replay", "--plan", &path]);
+fn plans_without_an_injected_bug_pass() {
+    for entry in std::fs::read_dir("plans/replay-only").unwrap() {
+        let path = entry.unwrap().path().display().to_string();
+        let run = unlimited(&["replay", "--plan", &path]);
         assert!(run.status.success(), "{path}: {}", text(&run));
     }
 }
