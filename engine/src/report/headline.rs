@@ -28,14 +28,15 @@ impl Report {
     }
 
     fn sentences(&self) -> Vec<String> {
+        let advice_for_joiner = || self.majority_advice().filter(|_| self.phase == PhaseStatus::Joining);
         if let Some(why) = self.is_outside() {
-            let advice = self.majority_advice().filter(|_| self.phase == PhaseStatus::Joining);
-            return [why].into_iter().chain(advice).collect();
+            return [why].into_iter().chain(advice_for_joiner()).collect();
         }
         let mut said = vec![];
         // A cluster that shuts down is expected to lose its majority, and to leave its actors waiting.
         if self.those(|m| matches!(m.state, MemberState::Up | MemberState::Down)).is_empty() {
             said.push(format!("All members are leaving or have left{}.", self.cause()));
+            said.extend(advice_for_joiner());
             said.extend(self.lost_actors());
         } else {
             said.extend(self.majority());
@@ -421,6 +422,14 @@ mod tests {
             |last| report(None, &[("w1", MemberState::Left, false, 0), ("w2", last, true, 0)]).headline();
         assert_eq!(say(MemberState::Draining), "All members are leaving or have left.");
         assert!(say(DOWN).starts_with("The cluster has no majority"));
+    }
+
+    #[test]
+    fn a_peer_that_restarts_after_a_shutdown_learns_how_to_recover_without_a_majority() {
+        let mut report = report(None, &[("w1", MemberState::Left, false, 0)]);
+        (report.phase, report.holds_lease) = (PhaseStatus::Joining, false);
+        report.obstacle = Some(format!("there is no majority{BRING_BACK}w2"));
+        assert!(report.headline().ends_with(&report.recovery().without_majority()));
     }
 
     #[test]
