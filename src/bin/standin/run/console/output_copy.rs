@@ -97,19 +97,21 @@ impl UnsavedCopy {
     }
 
     fn save(mut self, dir: &Path, suffix: &str) -> io::Result<PathBuf> {
-        for older in saved_copies(dir)?.into_iter().filter(|copy| copy.is_precaution) {
-            match self.room.checked_sub(older.bytes) {
-                Some(room) => self.room = room,
-                None => drop(fs::remove_file(older.path)),
-            }
-        }
+        let earlier = saved_copies(dir)?;
         let mut named =
             tempfile::Builder::new().prefix(&time_prefix()).rand_bytes(4).suffix(suffix).tempfile_in(dir)?;
         self.file.rewind()?;
         io::copy(&mut self.file, named.as_file_mut())?;
         named.as_file().sync_all()?;
         File::open(dir)?.sync_all()?;
-        Ok(named.keep()?.1)
+        let (_, path) = named.keep()?;
+        for older in earlier.into_iter().filter(|copy| copy.is_precaution) {
+            match self.room.checked_sub(older.bytes) {
+                Some(room) => self.room = room,
+                None => drop(fs::remove_file(older.path)),
+            }
+        }
+        Ok(path)
     }
 }
 
