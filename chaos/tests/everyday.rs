@@ -1,4 +1,4 @@
-//! What is run every time: a few seeds, and whether the program itself can be trusted. `make test-long` runs more seeds.
+//! What is run every time: a few seeds, and whether the program can be trusted. `make test-long` runs more seeds.
 
 #[path = "everyday/plans.rs"]
 mod plans;
