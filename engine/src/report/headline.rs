@@ -438,7 +438,7 @@ mod tests {
             report(None, &[("w1", MemberState::Left, false, 2), ("w2", MemberState::Draining, true, 0)]);
         report.members.values_mut().for_each(|member| member.disk_is_full = true);
         let problem = Some("the bucket is gone".into());
-        report.savepoints = Some(with_fields!(SavepointReport::default(), problem: problem));
+        report.savepoints = Some(SavepointReport { problem, ..<_>::default() });
         assert_eq!(
             report.headline(),
             "All members are leaving or have left. w2's disk is full: it accepts no more copies. Free disk space, or \
